@@ -313,3 +313,19 @@ def test_a_deleted_row_is_listed_whole_after_its_history_is_compacted_and_its_ba
         assert {(x.ours.value or x.theirs.value).get("note") for x in await mesh.conflicts(a)} == {"March"}
 
     assert play(history).findings == []
+
+
+def test_choosing_a_row_that_has_returned_to_a_file_also_clears_its_later_values():
+    async def history(mesh):
+        a, b = await paired(mesh, INSERT.format(1, 101, "first"))
+        await actions.release(mesh, b, None)
+        await mesh.execute(b, "DELETE FROM lists")
+        await b.rebuild()
+        await actions.sync(mesh, a)
+        await mesh.execute(a, "UPDATE lists SET extra = 'Paid'")
+        await actions.sync(mesh, a)
+        (conflict,) = await mesh.conflicts(b)
+        async with b.isolated():
+            await mesh.choose(b, conflict, conflict.theirs)
+
+    assert play(history).findings == []

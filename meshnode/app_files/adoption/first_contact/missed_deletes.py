@@ -44,7 +44,8 @@ def record(workspace: Workspace, gap: CaptureGap, inserted: Iterable[RowId]) -> 
 def add_conflict(workspace: Workspace, table: BoundTable, stored: StoreRow, deleted_ms: int) -> None:
     """Record a conflict between a row and a supposed local delete at `deleted_ms`, which the user can then choose."""
     delete = Version.local(workspace.context.site, deleted_ms, None)
-    cells = {name: value for name, value in stored.values.items() if name in table.app.columns}
+    row_values = workspace.listed_row(table, stored.values)
+    cells = {name: row_values[name] for name in table.app.columns}
     parents = references.cells_in(table.app, stored.values)
     detail = Detail(VALUE, delete, Version(stored.latest, cells), text=_TEXT, parent_cells=[{}, parents])
     row = RowId(table.no, table.encode_key(stored.values))
