@@ -119,6 +119,7 @@ class Detail(msgspec.Struct, frozen=True):
     version: bytes | None = None  # a hash of the hidden row's writes in a UNIQUE clash; earlier releases omit it
     refusal: str = ""  # why the database refuses an invalid row
     is_left_out: bool = False  # the row was hidden when a migration changed the primary key, and was not copied
+    has_chosen_key: bool = False  # the hidden duplicate has a key that a user gave it, and its rival has another
     used_stale_id: bool = False  # the first side was written under an id that sync had moved
     parent_cells: list[dict[str, Any]] = []  # by side, the reference cells that go with a foreign key's value
     reference_cells: dict[str, Any] | None = None  # of a row that is listed whole, to tell which parents it means

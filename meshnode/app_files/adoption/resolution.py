@@ -88,6 +88,9 @@ def changes_for(workspace: Workspace, conflict: Conflict, *, prefer_first: bool)
         return cycles.undo_move(workspace, conflict, first=not prefer_first)
     if base is None:  # the hidden row has been deleted since
         return []
+    if detail.has_chosen_key:  # the two rows are equal, so move one onto the other
+        rival = RowId(table.no, detail.rival or b"")
+        return _move(workspace, {rival: key_of(row.key)} if prefer_first else {row: key_of(rival.key)})
     if detail.kind == Hidden.DUPLICATE:  # a rule has merged two rows: choose whose values to keep
         merged = merged_rows.find(workspace, row, base)
         return merged.choose(hidden=prefer_first) if merged else []

@@ -174,6 +174,8 @@ class Card:
             subject = _SUBJECTS[Kind.DELETE].format(removed="given another key")
         elif lead.detail.used_stale_id:
             subject = "may have been changed by mistake"
+        elif lead.detail.has_chosen_key:
+            subject = "two different keys"
         elif lead.is_unconverted:
             subject = f"{lead.column} was not converted"
         elif lead.detail.doubts_total:

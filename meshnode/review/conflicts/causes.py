@@ -439,6 +439,8 @@ class Causes:
                     else f"{second} and {first} both used {self._clash(entry)}"
                 )
                 text = f"{used}, but only one {noun} may have it"
+            case Kind.DUPLICATE if entry.detail.has_chosen_key:
+                text = f"{first} changed the key of {self.phrase(row)}, and {second}'s equal {noun} has another"
             case Kind.DUPLICATE if first == second:
                 text = f"{first} added {self.phrase(row)} twice, and the two were merged"
             case Kind.DUPLICATE:

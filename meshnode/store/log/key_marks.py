@@ -28,6 +28,18 @@ def read(tx: Tx, sites: SiteNumbers, table: tuple[str, str], key: bytes, delete:
     return KeyMark(write.key_bytes, is_marked, is_logged=before is not None)
 
 
+def is_new_key(tx: Tx, sites: SiteNumbers, table_no: int, key: bytes) -> bool:
+    """Return whether a row's first logged write is marked as a key change."""
+    write = next((each for _, each in event_log.of_row(tx, table_no, key) if each.columns is not None), None)
+    before = write and _events_before(tx, sites, write.rank, 1)
+    if not (write and before):
+        return False
+    old_key, table = before[0].key_bytes, (write.schema, write.table)
+    deletes = (each.rank for _, each in event_log.of_row(tx, table_no, old_key) if each.columns is None)
+    marks = (read(tx, sites, table, old_key, rank) for rank in deletes)
+    return any(each.is_marked and each.written == key for each in marks)
+
+
 def _events_before(tx: Tx, sites: SiteNumbers, rank: Rank, count: int) -> list[Event] | None:
     """Return the events just before one in its changeset, latest first; [] if it has fewer, None if one is gone."""
     site, hlc = rank[SITE_OF_RANK], hlc_of_rank(rank)

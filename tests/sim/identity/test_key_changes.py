@@ -202,3 +202,26 @@ def test_a_cell_that_was_cleared_before_a_key_change_is_listed_with_the_edits_af
         assert [(row["name"], row["title"], row["note"]) for row in mesh.rows(a)["labels"]] == [("work", None, "Cold")]
 
     assert play(history).findings == []
+
+
+@pytest.mark.parametrize("chosen", ["house", "flat"])
+def test_two_new_keys_of_a_row_with_a_unique_value_are_a_conflict(chosen):
+    async def history(mesh):
+        insert = "INSERT INTO labels (name, tag, code) VALUES ('home', 101, 'x')"
+        a, b = await apart(mesh, insert, "INSERT INTO items (tag, label) VALUES (201, 'home')")
+        for device, name in ((a, "house"), (b, "flat")):
+            await mesh.execute(device, f"UPDATE labels SET name = '{name}'", f"UPDATE items SET label = '{name}'")
+            await asyncio.sleep(1)
+        await actions.sync(mesh, a)
+        (conflict,) = (each for each in await a.node.conflicts() if each.kind == "duplicate")
+        (card,) = await a.node.explain_conflicts([conflict.id])
+        assert [side.fields[0].column for side in card.sides] == ["name", "name"]
+        assert [each.unavailable for each in card.choices] == ["", "", ""]
+        async with a.isolated():
+            await mesh.choose(a, conflict, conflict.ours if chosen == "house" else conflict.theirs)
+        await actions.sync(mesh, a)
+        (item,), (label,) = mesh.rows(b)["items"], mesh.rows(b)["labels"]
+        assert (item["label"], label["name"]) == (chosen, chosen)
+        assert "duplicate" not in [each.kind for each in await b.node.conflicts()]
+
+    assert play(history, schema=Schema(unique=("labels",))).findings == []

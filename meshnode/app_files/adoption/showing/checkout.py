@@ -41,7 +41,7 @@ from meshnode.app_files.adoption.state.file_conflicts import Detail, Version
 from meshnode.app_files.adoption.state.session import Session
 from meshnode.app_files.adoption.state.store_rows import StoreRow
 from meshnode.app_files.adoption.state.workspace import Workspace
-from meshnode.app_files.sqlite.tables import Reference
+from meshnode.app_files.sqlite.tables import Reference, differing
 from meshnode.app_files.sqlite.trigger_replay import KnownError
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.limits import MIB
@@ -49,7 +49,7 @@ from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import Status
 from meshnode.model.hlc import Rank
 from meshnode.model.tokens import without_internal
-from meshnode.store.log import changes
+from meshnode.store.log import changes, key_marks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
@@ -215,9 +215,21 @@ def _is_decided(workspace: Workspace, row: RowId, base: BaseRow) -> bool:
         stored = store_rows.load(workspace.tx, table, row.key)
         edited = without_internal(stored.state.columns) if stored else {}
         return bool(edited) and latest.issuperset(edited)  # the merge rule `latest` never conflicts with a delete
+    if base.hidden is not Hidden.DUPLICATE or _has_chosen_key(workspace, row, base):
+        return False
     # A duplicate loses nothing, unless it has values that have yet to be copied to the row shown instead.
     merged = merged_rows.find(workspace, row, base)
-    return base.hidden is Hidden.DUPLICATE and not (merged and merged.waiting)
+    return not (merged and merged.waiting)
+
+
+def _has_chosen_key(workspace: Workspace, row: RowId, base: BaseRow) -> bool:
+    """Return whether an equal row stands for one whose key a user has changed, as when both users rename a tag."""
+    table = workspace.tables[row.table_no]
+    if base.hidden is not Hidden.DUPLICATE or base.merged or table.token is not None:
+        return False
+    rival = base_rows.get(workspace.tx, RowId(table.no, base.rival or b""))
+    has_other_key = rival is not None and differing(base.file_row, rival.file_row, table.app.key_names)
+    return bool(has_other_key) and key_marks.is_new_key(workspace.tx, workspace.context.sites, *row)
 
 
 def resolve_plan(session: Session, *, committed: bool) -> None:
@@ -276,13 +288,15 @@ def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Refe
         shown = Version.local(site, 0, None if base.hidden else without_internal(base.file_row))
         text = f"{'hidden' if base.hidden else 'not shown'}: {base.problem}"
         return Detail(Hidden.INVALID, invalid, shown, text=text, refusal=base.problem)
+    has_chosen_key = _has_chosen_key(workspace, row, base)
     return Detail(
         base.hidden,
         _hidden_side(workspace, row, base, stored),
         _cause_side(workspace, row, base, stored, missing),
         text=_MERGED if base.merged else _TEXTS[base.hidden],
         rival=base.rival,
-        clashing=unique_choices.clashing_columns(workspace, table, base),
+        clashing=table.app.key_names if has_chosen_key else unique_choices.clashing_columns(workspace, table, base),
+        has_chosen_key=has_chosen_key,
         version=unique_choices.version_of(workspace, row) if base.hidden is Hidden.UNIQUE else None,
     )
 
