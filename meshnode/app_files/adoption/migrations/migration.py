@@ -40,7 +40,7 @@ from meshnode.tables.definitions.versions import AppVersion
 RECENT_MS: Final = 2000  # a migration may commit its writes this long before it records the version
 _DUE_QUIET_S: Final = 0.75  # another member has a later version, so a migration is likely
 _OPEN_END_MS: Final = 2**63 - 1  # a declared migration lasts until the next version change ends it
-_REWRITTEN_ROWS: Final = 2  # outside a block, one changed row among several is more likely an edit than a rewrite
+REWRITTEN_ROWS: Final = 2  # outside a block, one changed row among several is more likely an edit than a rewrite
 _VERSIONS_KEPT: Final = 16
 _PAGE_ROWS: Final = 256
 _BLANK: Final = ("", 0, b"")
@@ -249,7 +249,7 @@ def _record_rewrites(workspace: Workspace, table: BoundTable, version: AppVersio
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
             changed.update(base.unsigned.migrated.difference(binding.added))
-    least = 1 if is_declared else file_rows.count_shown(workspace.tx, table.no, _REWRITTEN_ROWS)
+    least = 1 if is_declared else file_rows.count_shown(workspace.tx, table.no, REWRITTEN_ROWS)
     rewritten_by = dict(binding.rewritten_by)
     for name in sorted(name for name, rows in changed.items() if rows >= least):
         rewritten_by[name] = [*rewritten_by.get(name, []), version.id][-_VERSIONS_KEPT:]

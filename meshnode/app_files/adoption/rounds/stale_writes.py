@@ -17,6 +17,7 @@ from itertools import chain
 from typing import Any
 
 from meshnode.app_files.adoption.capturing.capture import VersionChanged
+from meshnode.app_files.adoption.migrations.migration import REWRITTEN_ROWS
 from meshnode.app_files.adoption.row_identity.parents import parent_key
 from meshnode.app_files.adoption.state import base_rows, file_conflicts, moved_ids, references, store_rows
 from meshnode.app_files.adoption.state.base_rows import BaseRow, Hidden
@@ -29,6 +30,7 @@ from meshnode.app_files.sqlite import limits
 from meshnode.app_files.sqlite.app_file import FileRow, Key
 from meshnode.app_files.sqlite.tables import Reference, Values, differing
 from meshnode.store.sqlite.oversized import OVERSIZED
+from meshnode.store.tables import file_rows
 from meshnode.store.tables.pending_rows import RowId
 
 _Shown = tuple[RowId, BaseRow]
@@ -47,15 +49,19 @@ def listed(
     before = {key: _shown(workspace, table, key) for key in times}
     yield
     versions = {key: (before[key], _shown(workspace, table, key)) for key in times}
-    converted = _rewritten_columns(table, versions.values()) if migration and not migration.is_declared else set()
+    may_convert = versions and migration and not migration.is_declared
+    converted = _rewritten_columns(workspace, table, versions.values()) if may_convert else set()
     for key, at_ms in times.items():
         _Write(workspace, table, at_ms, converted).examine(*versions[key])
 
 
-def _rewritten_columns(table: BoundTable, versions: Iterable[tuple[_Shown | None, _Shown | None]]) -> set[str]:
-    """Return the columns that have changed in several rows, as they do when a migration converts them."""
+def _rewritten_columns(
+    workspace: Workspace, table: BoundTable, versions: Iterable[tuple[_Shown | None, _Shown | None]]
+) -> set[str]:
+    """Return the columns that have changed in several rows or in the only one, as when a migration converts them."""
+    least = file_rows.count_shown(workspace.tx, table.no, REWRITTEN_ROWS)
     changes = (differing(old[1].file_row, new[1].file_row, table.app.columns) for old, new in versions if old and new)
-    return {name for name, rows in Counter(chain.from_iterable(changes)).items() if rows > 1}
+    return {name for name, rows in Counter(chain.from_iterable(changes)).items() if rows >= least}
 
 
 def _shown(workspace: Workspace, table: BoundTable, key: Key) -> _Shown | None:
