@@ -307,7 +307,7 @@ def add_note(db: sqlite3.Connection, table: AppTable, key: Sequence[Any], at_ms:
 def read_row(db: sqlite3.Connection | sqlite3.Cursor, table: AppTable, key: Sequence[Any]) -> Values | None:
     """Return the row with exactly this key, or None."""
     key = table.key_in_file(key)
-    rows = db.execute(f"{table.select_syncable} WHERE {table.key_condition}", key).fetchall()
+    rows = db.execute(table.select_syncable_by_key, key).fetchall()
     if not rows or rows[0][: len(key)] != key:  # with NOCASE, 'A' finds 'a'
         return None
     return _named(db, table, rows[0])

@@ -233,6 +233,10 @@ class AppTable:
         return f"SELECT {', '.join(f'{term} AS value' for term in terms.values())} FROM {self.quoted}"  # noqa: S608
 
     @cached_property
+    def select_syncable_by_key(self) -> str:
+        return f"{self.select_syncable} WHERE {self.key_condition}"
+
+    @cached_property
     def related(self) -> frozenset[str]:
         """The columns that are in the key, a unique index or a foreign key."""
         return self.claimed.union(self.key_names, *(each.columns for each in self.references))

@@ -55,6 +55,8 @@ def read_ahead(tx: Tx, digest: bytes, size: int) -> dict[bytes, Content]:
 
 def release(tx: Tx, rows: Iterable[RowId]) -> None:
     """Let go of the values that these rows' bases no longer have. A row with an undo record keeps them all."""
+    if not tx.execute("SELECT 1 FROM meshnode_base_value_uses LIMIT 1").fetchall():  # saves a lookup for each row
+        return
     has_undo = "EXISTS (SELECT 1 FROM meshnode_undo WHERE table_no = used.table_no AND key = used.key)"
     tx.executemany(f"{_RELEASE} AND table_no = ? AND key = ? AND NOT {has_undo}", rows)
 

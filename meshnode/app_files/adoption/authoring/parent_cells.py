@@ -51,8 +51,8 @@ def in_mesh_form(change: CapturedChange, parents: Parents, columns: Collection[s
     """Return the file's row, with the foreign keys among `columns` changed to their parents' keys in the mesh."""
     own = dict(change.base.mesh_row)
     for reference, parent in parents.items():
-        translated = change.workspace.translate(reference, parent)
-        own.update({name: value for name, value in translated.items() if name in columns})
+        if translated := change.workspace.translate(reference, parent):
+            own.update({name: value for name, value in translated.items() if name in columns})
     return own
 
 

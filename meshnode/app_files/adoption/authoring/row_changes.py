@@ -135,9 +135,9 @@ def _create(change: CapturedChange, unsigned: Unsigned, parents: Parents) -> Non
     """Write every column, because the store has no live row to edit, or the application has replaced it."""
     workspace, table, stored = change.workspace, change.table, change.stored
     own = in_mesh_form(change, parents, table.app.columns)
-    syncable = [name for name in table.app.columns if change.can_carry(name, own.get(name))]
+    cells = {name: own.get(name) for name in table.app.columns if change.can_carry(name, own.get(name))}
+    syncable, values = [*cells], change.base.values | cells
     payload = whole_row(change, unsigned, own, syncable)
-    values = {**change.base.values, **{name: own.get(name) for name in syncable}}
     if payload is None:  # the store's delete wins, and a checkout removes the row
         _set_next_base(change, unsigned, values, syncable)
         return

@@ -447,7 +447,8 @@ class Capture:
                 edits[row] = at_ms
         old_claims = set() if before is None or before.hidden else set(before.claims)
         for claim in sorted(old_claims.symmetric_difference(after.claims)):
-            if dependents := [(role, other) for role, other in self._page.dependents(claim) if other != row]:
+            if dependents := self._page.dependents(claim):
+                dependents = [(role, other) for role, other in dependents if other != row]
                 self._queue_children([other for role, other in dependents if role is Role.CHILD], claim, at_ms)
                 # The others want or had that value, so decide again if they are shown.
                 pending_rows.add(self._tx, [other for role, other in dependents if role is not Role.CHILD])

@@ -46,6 +46,8 @@ class DeferredValues:
 
         def defer(key: bytes, cells: Values) -> None:
             for name, value in cells.items():
+                if type(value) is int or value is None:  # most cells
+                    continue
                 if type(value) is StoredValue:
                     cells[name] = StoredValue(value.digest, self._read) if name in columns else self._read(value.digest)
                 elif name in columns and base_values.is_large(value):
