@@ -56,6 +56,11 @@ def fits_definition(value: Any) -> bool:
     return not value_problem(value) and (not isinstance(value, str | bytes) or len(value) <= _PUBLISHED_LENGTH)
 
 
+def are_ordinary(values: Collection[Any], key_bytes: int) -> bool:
+    unusual = (each for each in values if type(each) not in (int, str, bytes))
+    return not any(map(_encoding_problem, unusual)) and _fit_one_event(values, key_bytes)
+
+
 def payloads(columns: Mapping[str, Any], key_bytes: int) -> Iterator[Values]:
     """Split a write into payloads that each fit an event. A write without columns gives one empty payload.
 

@@ -2,12 +2,14 @@
 
 import sqlite3
 from contextlib import closing
+from copy import copy, deepcopy
 
 import pytest
 from msgspec.structs import replace
 from support.nodes import loopback
 from support.working_copies import Killed, adopted, agreed
 
+from meshnode.app_files.adoption.authoring import row_changes
 from meshnode.app_files.adoption.rounds.working_copy import Step, WorkingCopy
 from meshnode.app_files.adoption.showing import checkout
 from meshnode.app_files.adoption.state import base_rows
@@ -129,6 +131,30 @@ def test_an_edit_does_not_skip_the_checkout_of_a_peers_edit_to_its_row(tmp_path)
     a.receive(b)
     a.do("UPDATE t SET a = 1"), a.settle()
     assert a.query("SELECT a, typeof(b) FROM t") == [(1, "real")]
+
+
+@pytest.mark.parametrize("is_adopted", [True, False], ids=["adopted", "inserted"])
+def test_the_shortcut_for_new_rows_decides_like_the_general_path(is_adopted, tmp_path, monkeypatch):
+    unusual = """; PRAGMA foreign_keys = OFF;
+    INSERT INTO person VALUES ('dangling', 9, 'nobody', x'00'), ('infinite', 1, NULL, 9e999),
+        ('not UTF-8', 1, NULL, CAST(x'ff' AS TEXT)), ('large', 1, NULL, zeroblob(2000000))
+    """
+    decide, shortcut, taken = row_changes.decide, row_changes._try_simple_insert, []
+
+    def decide_both_ways(change, unsigned, find_parent):
+        general = copy(change)
+        general.decision = deepcopy(change.decision)
+        monkeypatch.setattr(row_changes, "_try_simple_insert", lambda *args: taken.append(shortcut(*args)) or taken[-1])
+        outcome = decide(change, unsigned, find_parent)
+        monkeypatch.setattr(row_changes, "_try_simple_insert", lambda *_: False)
+        assert outcome == decide(general, unsigned, find_parent)
+        return outcome
+
+    monkeypatch.setattr(row_changes, "decide", decide_both_ways)
+    (a,) = adopted(tmp_path, FAMILY, MEMBERS + unusual if is_adopted else "", count=1)
+    a.do("" if is_adopted else MEMBERS + unusual)
+    a.settle()
+    assert (taken.count(True), taken.count(False)) == (6, 3)
 
 
 def test_empty_tables_are_adopted_without_transactions_of_their_own(tmp_path):

@@ -21,7 +21,7 @@ def whole_row(change: CapturedChange, unsigned: Unsigned, own: Values, syncable:
             change.comparison.record(name, own.get(name))
     elif stored is not None and not change.comparison.row_wins(unsigned, {k: own.get(k) for k in syncable}):
         return None
-    change.decision.uncertain += _inserted_sums(change, unsigned)
+    change.decision.uncertain += inserted_sums(change, unsigned)
     # A null that is left out could show as the default, or as part of another device's version of its group.
     explicit = {*change.table.checks.defaults, *unsigned.cleared}
     for group in change.table.profile.together:
@@ -198,7 +198,7 @@ def _record_sum_conflicts(change: CapturedChange, unsigned: Unsigned, stored: St
     return conflicting
 
 
-def _inserted_sums(change: CapturedChange, unsigned: Unsigned) -> list[str]:
+def inserted_sums(change: CapturedChange, unsigned: Unsigned) -> list[str]:
     """Return the `sum` columns to which an insert has given an amount other than zero."""
     rules = change.workspace.merge_rules(change.table) if unsigned.action is Action.INSERT else {}
     sums = [name for name, rule in rules.items() if rule is MergeRule.SUM and name in unsigned.written]
@@ -212,7 +212,7 @@ def _uncertain_sums(change: CapturedChange, unsigned: Unsigned, stored: StoreRow
     neither added to another device's, nor taken for the same write. An `unproven` one, which a migration may have
     written, is in the same doubt.
     """
-    inserted = _inserted_sums(change, unsigned)
+    inserted = inserted_sums(change, unsigned)
     yield from (name for name in inserted if same_value(stored.values.get(name), change.base.mesh_row[name]))
     workspace = change.workspace
     rules = workspace.merge_rules(change.table) if unsigned.action is Action.UPDATE else {}

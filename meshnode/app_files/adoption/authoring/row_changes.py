@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from meshnode.app_files.adoption.authoring import current_rows, merged_rows, parent_cells, user_views
 from meshnode.app_files.adoption.authoring.captured_change import CapturedChange, Decision
 from meshnode.app_files.adoption.authoring.parent_cells import Parents, in_mesh_form
-from meshnode.app_files.adoption.authoring.payloads import changed_cells, whole_row
+from meshnode.app_files.adoption.authoring.payloads import changed_cells, inserted_sums, whole_row
 from meshnode.app_files.adoption.row_identity import rival_children
 from meshnode.app_files.adoption.row_identity.starter_lists import listed_keys
 from meshnode.app_files.adoption.state import exemptions, file_conflicts, references
@@ -103,6 +103,8 @@ def _try_listing_delete(change: CapturedChange, stored: StoreRow) -> bool:
 def _write(change: CapturedChange, unsigned: Unsigned, parents: Parents) -> None:
     """Work out the events and the next base for an insert, an update or a found row."""
     stored = change.stored
+    if stored is None and _try_simple_insert(change, unsigned, parents):
+        return
     if stored is not None and stored.whole and _try_listing_as_rival(change, unsigned, stored, parents):
         return
     if stored is None or not stored.whole or unsigned.action is Action.RECREATE:
@@ -112,6 +114,32 @@ def _write(change: CapturedChange, unsigned: Unsigned, parents: Parents) -> None
     if stored is not None and change.comparison.conflicts:  # a foreign key that has lost must still name its parent
         own = in_mesh_form(change, parents, change.table.app.columns)
         parent_cells.add_to_insert(change, parents, own, change.decision.parent_cells)
+
+
+def _try_simple_insert(change: CapturedChange, unsigned: Unsigned, parents: Parents) -> bool:
+    """Sign a row that the store lacks exactly as the file has it. Return False if a cell needs a decision.
+
+    This is a shortcut with the same result as `_create`. Most adopted or inserted rows take it.
+    """
+    table, base, decision = change.table, change.base, change.decision
+    own, defaults = base.mesh_row, table.checks.defaults
+    # A null needs no event, unless other files would show the column's default instead.
+    cells = {name: own.get(name) for name in table.app.columns if own.get(name) is not None or name in defaults}
+    is_mapped = base.mapped or any(parent and parent.mapped for parent in parents.values())
+    has_rules = table.app.undeclared or table.profile.together
+    # A plain insert's base has only the key in `values`, and only the cells to sign in `kept`.
+    has_other_cells = len(base.values) > len(table.key_names) or not base.kept.keys() <= cells.keys()
+    if is_mapped or has_rules or has_other_cells or unsigned.cleared or decision.lacks_content:
+        return False
+    parent_cells.add_to_insert(change, parents, own, cells)
+    # A value may be too large or otherwise unfit for one event.
+    if not limits.are_ordinary(cells.values(), len(change.row.key)):
+        return False
+    decision.changes.append(table.change(own, cells, EVERYTHING))  # the store has no value to read
+    decision.uncertain += inserted_sums(change, unsigned)
+    decision.base = replace(base, values={**base.values, **cells}, kept={}, unsigned=None)
+    decision.is_current = current_rows.is_undisturbed(decision.base, parents)
+    return True
 
 
 def _try_listing_as_rival(change: CapturedChange, unsigned: Unsigned, stored: StoreRow, parents: Parents) -> bool:
