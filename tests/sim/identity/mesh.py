@@ -1,5 +1,6 @@
 """The application on each device. Whatever its user does goes into the log, and the checks run on what it shows."""
 
+import asyncio
 import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
@@ -22,6 +23,7 @@ from sim.identity.schema import NUMBERED
 from sim.identity.workload import Memory
 
 MAX_CONFLICTS = 1000  # that `conflicts` returns
+LISTING_DELAY_S = 25  # a node lists no newly hidden row while it waits for a backlog, and then for a parent
 HIDING = ("id", "unique", "orphan")  # the kinds of conflict that hide a whole row
 
 Work = Callable[[sqlite3.Connection], tuple[list[str], Intent]]  # runs statements, and returns their text
@@ -183,11 +185,15 @@ class Mesh(Cluster):
             await device.node.resolve_conflict(conflict.id, prefer=side.site)
             self.log.reject(contested - chosen)
             self.did(device, "chooses", f"{side.name} in the {describe(conflict)}")
+        if any(checks.choice_is_shown(self.log, chosen, *await self._shown_and_hidden(device))):
+            await asyncio.sleep(LISTING_DELAY_S)
+        self.judge(device, checks.choice_is_shown, self.log, chosen, *await self._shown_and_hidden(device))
+
+    async def _shown_and_hidden(self, device: Device) -> tuple[File, set[Cell]]:
         listed, file = await self.conflicts(device), self.file(device)
         hidden = {each for each in self.places.offered(listed) if each.tag not in file.copies}
         # The chosen row may also be hidden while another copy of it is shown.
-        hidden |= self.places.offered([each for each in listed if each.kind in HIDING])
-        self.judge(device, checks.choice_is_shown, self.log, chosen, file, hidden)
+        return file, hidden | self.places.offered([each for each in listed if each.kind in HIDING])
 
     async def undo(self, device: Device, transaction: TransactionView) -> None:
         """Undo a transaction. The device must be isolated."""
