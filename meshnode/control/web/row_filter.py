@@ -10,12 +10,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
+from meshnode.errors import UsageError
 from meshnode.store.tables.affinity import reads_as_number
 from meshnode.store.tables.definition import quote
 
 IS_EMPTY: Final = "is empty"  # the only test that takes no text
 
-_TYPED_DATE: Final = re.compile(r"(\d{4}(?:-\d\d){0,2})(?:[ T](\d[\d:.]*))?", re.ASCII)
+_TYPED_DATE: Final = re.compile(r"(\d{4}(?:-\d\d){0,2})(?:[ T](\d[\d:.]*)(?:Z|[+-][\d:]+)?)?", re.ASCII)
+_OTHER_NOTATION: Final = re.compile(r"[+-]?\d[\d\s.,/-]*")  # such as 1,500 or 1/2/2020, whose meaning varies by country
 _YEAR: Final = "[0-9]" * 4  # a GLOB pattern
 
 
@@ -25,7 +27,7 @@ class Clause(NamedTuple):
 
 
 def condition(columns: Sequence[str], test: str, typed: str) -> Clause:
-    """Return the condition that at least one of the columns passes a test in `TESTS`."""
+    """Return the condition that at least one of the columns passes a test in `TESTS`. Raises UsageError."""
     clauses = [clause for name in columns for clause in TESTS[test](quote(name), typed)]
     # A list, unlike a chain of ORs, stays within SQLite's expression depth on wide tables.
     terms = ", ".join(f"({each.sql})" for each in clauses)
@@ -38,7 +40,7 @@ def _contains(column: str, typed: str) -> list[Clause]:
 
 def _equals(column: str, typed: str) -> list[Clause]:
     """Match the same text, number or period. Text such as a postcode is not read as a number, so 7 is not 007."""
-    clauses = [Clause(f"CAST({column} AS TEXT) GLOB ?", [each]) for each in _patterns(typed)]
+    clauses = [Clause(f"trim(CAST({column} AS TEXT)) GLOB ?", [each]) for each in _patterns(typed)]
     if reads_as_number(typed):
         clauses.append(Clause(f"typeof({column}) IN ('integer', 'real') AND CAST({column} AS NUMERIC) = ?", [typed]))
     return [*clauses, *_compare_dates("=", column, typed)]
@@ -47,20 +49,31 @@ def _equals(column: str, typed: str) -> list[Clause]:
 def _compare(operator: str, column: str, typed: str) -> list[Clause]:
     clauses = _compare_dates(operator, column, typed)
     if reads_as_number(typed):
-        number = f"CAST({column} AS NUMERIC)"  # a comparison with it converts any text that is a number
-        clauses.append(Clause(f"{number} = {column} AND {number} {operator} ?", [typed]))
-    return clauses or [Clause(f"typeof({column}) = 'text' AND {column} {operator} ? COLLATE NOCASE", [typed])]
+        clauses.append(Clause(f"{_is_number(column)} AND CAST({column} AS NUMERIC) {operator} ?", [typed]))
+    if clauses:
+        return clauses
+    if _OTHER_NOTATION.fullmatch(typed):
+        raise UsageError("enter a number such as 1500.5, or a date such as 2020-01-31")
+    is_text = f"typeof({column}) = 'text' AND {column} != '' AND NOT ({_is_number(column)} OR {_is_date(column)})"
+    return [Clause(f"{is_text} AND {column} {operator} ? COLLATE NOCASE", [typed])]
 
 
 def _compare_dates(operator: str, column: str, typed: str) -> list[Clause]:
     """Compare dates as precisely as the user has typed one, so that "is at most 1999" includes all of that year."""
-    date = _TYPED_DATE.fullmatch(typed.strip())
+    date = _TYPED_DATE.fullmatch(typed)
     if date is None:
         return []
     day, time = date.groups("")
-    is_date = f"({column} GLOB '{_YEAR}' OR {column} GLOB '{_YEAR}-[0-9][0-9]*')"
     parts = f"substr({column}, 1, {len(day)}), substr({column}, 12, {len(time)})"  # a space or T is between them
-    return [Clause(f"{is_date} AND ({parts}) {operator} (?, ?)", [day, time])]
+    return [Clause(f"{_is_date(column)} AND ({parts}) {operator} (?, ?)", [day, time])]
+
+
+def _is_number(column: str) -> str:
+    return f"CAST({column} AS NUMERIC) = {column}"  # the comparison converts any text that is a number
+
+
+def _is_date(column: str) -> str:
+    return f"({column} GLOB '{_YEAR}' OR {column} GLOB '{_YEAR}-[0-9][0-9]*')"
 
 
 def _is_empty(column: str, _typed: str) -> list[Clause]:

@@ -11,6 +11,7 @@ from support.nodes import loopback
 from meshnode import Node
 from meshnode.api.views.common import RowChange
 from meshnode.control.web.pages.rows import ROWS, selection_of
+from meshnode.errors import UsageError
 from meshnode.runtime.storage import wall_ms
 
 TYPES = {"untyped": "", "text": "TEXT", "whole": "INTEGER", "real": "REAL", "date": "DATE", "blob": "BLOB"}
@@ -43,16 +44,21 @@ async def matches(node, table, **query):
     ("test", "text", "expected"),
     [
         ("equals", "42", [42, "42"]),
+        ("equals", "42 ", [42, "42"]),
         ("equals", "90.50", [90.5]),
+        ("equals", " émile ", ["Émile"]),
         ("equals", "émile", ["Émile"]),
         ("equals", "1999", ["1999-06-01", "1999-06-01T17:30:00Z"]),
         ("equals", "1999-06-01 17:30", ["1999-06-01T17:30:00Z"]),
         ("is at least", "90", [90.5, 100, "95", 1911]),
         ("is at least", " 1999 ", ["1999-06-01", "1999-06-01T17:30:00Z", "2005-01-01 08:00:00"]),
         ("is at least", "1999-06-01 12:00", ["1999-06-01T17:30:00Z", "2005-01-01 08:00:00"]),
+        ("is at least", "1999-06-01T17:30:00Z", ["1999-06-01T17:30:00Z", "2005-01-01 08:00:00"]),
         ("is at most", "42", [9, 42, "42"]),
         ("is at most", "1999-06-01", [1911, "1911-05-02", "1999-06-01", "1999-06-01T17:30:00Z"]),
         ("is at least", "Z", ["zebra", "Émile", "ΟΔΟΣ"]),
+        ("is at most", "Apr 2000", ["a*[b]?"]),
+        ("contains", "zebra ", ["zebra"]),
         ("contains", "émile", ["Émile", "E\u0301mile Zola"]),
         ("contains", "οδος", ["ΟΔΟΣ"]),
         ("contains", "*[B]?", ["a*[b]?"]),
@@ -68,6 +74,13 @@ def test_a_filter_gives_the_same_rows_in_every_type_of_column(served, test, text
             continue  # text is equal only to the same text, and 1911.0 is not a year
         found = served.do(matches(served.node, "cells", column=column, test=test, text=text, at=at))
         assert found == set(map(repr, expected)), column
+
+
+@pytest.mark.parametrize("text", ["1/1/2020", "31.12.1999", "2020-1-5", "99,5", "1 000"])
+@pytest.mark.parametrize("test", ["is at least", "is at most"])
+def test_a_number_or_date_in_another_notation_is_not_compared_as_text(served, test, text):
+    with pytest.raises(UsageError, match="such as 2020-01-31"):
+        served.do(matches(served.node, "cells", test=test, text=text))
 
 
 def test_text_that_looks_like_a_number_is_equal_only_to_the_same_text(served):

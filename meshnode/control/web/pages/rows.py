@@ -79,7 +79,7 @@ def selection_of(table: TableView, query: Query, now_ms: int) -> RowSelection | 
             raise UsageError(f"table {shown(table.table)} has no column {shown(name)!r}")
     if test not in TESTS:
         raise UsageError(f"unknown filter {shown(test)!r}; choose from {', '.join(TESTS)}")
-    text, at = query.get("text", ""), query.get("at", "").strip()
+    text, at = query.get("text", "").strip(), query.get("at", "").strip()
     is_filtered = bool(text) or test == IS_EMPTY
     if not (is_filtered or sort or at):
         return None
