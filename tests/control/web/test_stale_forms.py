@@ -27,16 +27,17 @@ def test_the_role_follows_another_tab(browser, desk, tmp_path):
     with Served(Node(tmp_path / "lap", config=loopback(name="lap"))) as lap, visiting(browser, desk) as (page, _):
         lap.do(lap.node.join(desk.do(desk.node.invite()).invite))
         other = two_tabs(page, f"{desk.origin}/members?device={lap.do(lap.node.status()).site}")
-        other.locator("#role-reader").check()
-        other.get_by_role("button", name="Set role").click()
-        expect(page.locator("#role-reader")).to_be_checked()
-        expect(other.get_by_role("button", name="Set role")).to_be_focused()
+        for role in "reader", "member":  # down the list, and up again
+            other.locator(f"[name=role][value={role}]").check()
+            other.get_by_role("button", name="Set role").click()
+            expect(page.locator(f"[name=role][value={role}]")).to_be_checked()
+            expect(other.get_by_role("button", name="Set role")).to_be_focused()
 
-        page.locator("#role-authority").check()
+        page.locator("[name=role][value=authority]").check()
         page.locator("h1").click()  # an update spares a focused input anyway
         lap.stop()
         expect(page.locator(".device .badge")).not_to_have_text("connected")
-        expect(page.locator("#role-authority")).to_be_checked()
+        expect(page.locator("[name=role][value=authority]")).to_be_checked()
 
 
 def test_the_class_follows_another_tab(browser, desk):
