@@ -133,7 +133,9 @@ def test_a_device_that_is_not_open_to_pairing_is_named_as_such(browser, desk, la
 
 
 def test_a_retired_device_rejoins_without_leaving_anyone(browser, desk, lap):
-    lap.do(lap.node.join(desk.do(invite(desk.node))))
+    with join_page(browser, lap) as page:  # the page must not go on reporting this join
+        enter_invite(page, desk.do(invite(desk.node)))
+        expect(page.get_by_text("has joined the mesh of desk")).to_be_visible()
     lap.do(synced(lap.node))
     desk.do(desk.node.retire("lap"))
     wait_until(lambda: lap.do(lap.node.status()).retired)

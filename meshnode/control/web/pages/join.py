@@ -40,9 +40,10 @@ async def progress(web: Web, _query: Query) -> Context:
 async def _join(web: Web, query: Query) -> Context:
     outcome = web.join.outcome
     error = outcome if isinstance(outcome, MeshError) else None
+    is_retired = (await web.reads.status()).retired  # it needs the forms again, however recently it has joined
     return {
         **await progress(web, query),
-        "joined": outcome if isinstance(outcome, JoinView) else None,
+        "joined": outcome if isinstance(outcome, JoinView) and not is_retired else None,
         "join_error": error,
         # Only the node knows whether a join leaves anything behind, so the page asks once it has said so.
         "must_confirm": error is not None and as_problem(error).code == LEAVES_MEMBERS,
