@@ -103,6 +103,9 @@ async def _preview(web: Web, query: Query) -> Context:
     # After "Add here", only that database's application is offered.
     if theirs := next((each for each in status.available if each.schema == chosen["schema"]), None):
         found = [each for each in found if is_same_application(theirs, each)]
+    their_tables = _tables_elsewhere(preview, status.available) if preview else set()
+    if their_tables:  # a name that syncs by rows cannot sync whole, so there is nothing to choose
+        options["whole"] = "no"
     return {
         "found": [(each, address(PATH, file=each.path, schema=theirs.schema if theirs else "")) for each in found],
         "application": known and known.application,
@@ -111,8 +114,14 @@ async def _preview(web: Web, query: Query) -> Context:
         "preview": preview,
         "button": "Create the file" if preview and preview.database in preview.new_files else "Adopt",
         "must_choose": preview and preview.whole_recommended and not options["whole"],
+        "lacks_their_tables": preview and their_tables and their_tables.isdisjoint(preview.tables),
         "problem": problem,
     }
+
+
+def _tables_elsewhere(preview: AdoptedView, available: list[AvailableDatabaseView]) -> set[str]:
+    """Return the tables that only other devices sync by rows under the name that the file would get."""
+    return {table for each in available if each.schema == preview.schema for table in each.tables}
 
 
 async def _adopt(web: Web, request: Request, form: Form) -> Response:
