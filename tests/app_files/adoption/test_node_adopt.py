@@ -468,6 +468,7 @@ def test_an_encrypted_database_is_rejected(tmp_path: Path) -> None:
         refused = call(home, "adopt", str(path), "--rows")
         assert refused.code == 2
         assert "is encrypted or is not a database, and cannot be adopted" in refused.err
+        assert "node.database" not in refused.err  # a user who picks the wrong file is not a programmer
         assert path.read_bytes() == before
     assert not list(tmp_path.glob("app.db-*"))
 

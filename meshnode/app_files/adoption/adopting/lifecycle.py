@@ -129,10 +129,7 @@ def check_openable(path: Path) -> None:
     if not path.is_file():
         raise NotFoundError(f"there is no database {path}")
     if is_encrypted(path) and not file_keys.at(path):
-        raise UsageError(
-            f"{path} is encrypted or is not a database, and cannot be adopted; an application can keep encrypted data "
-            "with `node.database`, in an encrypted home"
-        )
+        raise UsageError(f"{path} is encrypted or is not a database, and cannot be adopted")
     if not (os.access(path, os.W_OK) and os.access(path.resolve().parent, os.W_OK)):
         raise StoreError(f"{path} cannot be adopted: it or its folder is read-only")
 
