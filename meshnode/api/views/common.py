@@ -254,7 +254,8 @@ class AvailableDatabaseView(View, frozen=True, kw_only=True):
         if self.whole:
             database = f"the whole database {self.file_name!r}" if self.file_name else "a whole database"
             database += f" with {', '.join(map(repr, self.companions))}" if self.companions else ""
-            return f"{devices} {database} under the name {self.schema}"
+            name = "" if self.schema == "main" else f" under the name {self.schema}"
+            return f"{devices} {database}{name}"
         database = f"the {self.profile} database" if self.profile else "a database"
         return f"{devices} {database} with the table{'s' if len(self.tables) > 1 else ''} {first_names(self.tables)}"
 

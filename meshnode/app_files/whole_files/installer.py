@@ -117,7 +117,9 @@ async def _finish(unit: Unit, finished: FileState) -> None:
     installation = finished.installation
     assert installation is not None
     if installation.copies:
-        warning = status.foreign_warning(f"the earlier {unit.paths[0]}", finished.fingerprint, installation.version)
+        file = f"the earlier {unit.paths[0]}"
+        advice = "release it, put your earlier file back, and adopt it with `--schema`"
+        warning = status.foreign_warning(file, finished.fingerprint, installation.version, advice)
         finished = replace(finished, copy=installation.copies[0], warning=warning)
     finished = replace(finished, installation=None, digests=installation.after, formats=installation.formats)
     finished = state.at_version(finished, installation.version)

@@ -399,7 +399,10 @@ def _fingerprint_of(copy: Copy | None) -> Fingerprint:
 
 def _preview(paths: Sequence[Path], fingerprint: Fingerprint, graph: Graph) -> AdoptedView:
     path, *companions = paths
-    warnings = [text for head in graph.heads[:1] if (text := status.foreign_warning(str(path), fingerprint, head))]
+    advice = "correct the path, or choose another name with `--schema`"
+    warnings = [
+        text for head in graph.heads[:1] if (text := status.foreign_warning(str(path), fingerprint, head, advice))
+    ]
     warnings += sync_tool_warnings(path)
     is_exposed = os.name == "posix" and path.exists() and bool(path.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH))
     return AdoptedView(

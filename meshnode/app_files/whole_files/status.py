@@ -162,13 +162,13 @@ def mixed_modes(tx: Tx, membership: Membership, schema: str) -> str:
     return ""
 
 
-def foreign_warning(file: str, fingerprint: Fingerprint, version: Version) -> str:
+def foreign_warning(file: str, fingerprint: Fingerprint, version: Version, advice: str) -> str:
     """Return a warning if a file and a version belong to different applications, or else ""."""
     if compare(fingerprint, version.fingerprint) is not Match.DIFFERENT:
         return ""
     return (
         f"{file} seems to belong to another application than {quoted(version.record.file_name)}, which syncs under "
-        "the same name. If so, release it, put your earlier file back, and adopt it with `--schema`"
+        f"the same name. If so, {advice}"
     )
 
 

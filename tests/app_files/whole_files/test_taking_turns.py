@@ -131,7 +131,7 @@ async def test_existing_files(mesh, tmp_path):
 
     await b.node.release_file()
     b.add("while released")
-    assert (await b.node.status()).available[0].description == "a syncs the whole database 'app.db' under the name main"
+    assert (await b.node.status()).available[0].description == "a syncs the whole database 'app.db'"
     assert (await b.adopt(dry_run=True)).question == "existing"
     await b.adopt()
     await a.conflict()
@@ -191,6 +191,19 @@ async def test_old_versions_are_freed_everywhere_and_late_devices_catch_up(mesh,
     for device in (a, b, relay, late):
         await eventually(lambda device=device: has_freed(device))
         assert (await device.node.check()).count == 0
+
+
+async def test_the_preview_of_another_application_has_nothing_to_put_back(mesh, tmp_path):
+    a, b = map(WholeFile, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"), strict=False)
+    a.do(SCHEMA), b.do("CREATE TABLE blob(content); INSERT INTO blob VALUES (1)")
+    await a.adopt()
+
+    async def knows_the_file():
+        return any(each.file_name for each in (await b.node.status()).available)
+
+    await eventually(knows_the_file)
+    (warning,) = (await b.node.adopt_file(b.path, whole=True, schema="main", dry_run=True)).warnings
+    assert warning.endswith("If so, correct the path, or choose another name with `--schema`")
 
 
 async def test_replacing_the_file_of_another_application_later_warns(mesh, tmp_path):
