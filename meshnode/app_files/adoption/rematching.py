@@ -26,6 +26,7 @@ from meshnode.errors import UsageError
 from meshnode.mesh.blobs import garbage
 from meshnode.model.schema_records import SchemaBody, TableDefinition
 from meshnode.model.tokens import plain_name
+from meshnode.model.unsynced import Cause
 from meshnode.store.log import changes
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, file_rows, row_states, token_keys
@@ -126,6 +127,13 @@ def with_all_starters(context: Context, tx: Tx, definition: SchemaBody) -> Schem
         moved = listed.moved | moved
     starters = starter_lists.pack(replace(own, originals=originals, moved=moved))
     return replace(definition, file=replace(definition.file, starters=starters))
+
+
+def clear_reader_edits(tx: Tx) -> None:
+    """Stop reporting the edits that a retired key could not sign. A round would do so only after catching up."""
+    for file in adopted_files.read_all(tx):
+        file.state.unsynced = [each for each in file.state.unsynced if each.cause is not Cause.READER_EDIT]
+        adopted_files.save_state(tx, file.no, file.state)
 
 
 def switch_id_blocks(tx: Tx) -> None:

@@ -127,3 +127,4 @@ def _continue_as(context: Context, tx: Tx, key: SiteKey, mesh: JoinedMesh, *, wi
             KeptWrites(context, tx, former).sign_again()
         purge.begin(context, tx, [former])
     rematching.switch_id_blocks(tx)
+    rematching.clear_reader_edits(tx)

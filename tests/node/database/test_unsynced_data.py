@@ -127,3 +127,18 @@ def test_the_edits_of_a_reader_are_reported_until_they_are_undone_or_sent(is_pro
         commit(there, "UPDATE stock SET price = 1")
     mesh.wait_synced()
     assert (warned(lap), sql(here, "SELECT price FROM stock")) == ([], [(2 if is_promoted else 1,)])
+
+
+def test_a_device_that_has_rejoined_is_not_told_to_undo_its_edits(mesh, desk):
+    lap = mesh.add("lap")
+    here, there = (node.database(node.home.path / "a.db") for node in (desk, lap))
+    commit(there, STOCK)
+    commit(here, STOCK, "INSERT INTO stock (size, price) VALUES (9, 1)")
+    mesh.wait_synced()
+    desk.retire("lap")
+    until(lambda: lap.status().retired)
+    with pytest.warns(SyncWarning, match="may not write"):
+        commit(there, "UPDATE stock SET price = 2")
+    lap.join(desk.invite().invite, merge=True)
+    assert warned(lap) == []
+    until(lambda: sql(here, "SELECT price FROM stock") == [(2,)])
