@@ -15,7 +15,7 @@ from meshnode.net.mdns.discovery import Discovery
 from meshnode.wire.pairing_code import NO_MESH
 
 OFF = "off"
-MDNS_OFF = "`mdns_enabled` is false"
+MDNS_OFF = "`mdns_enabled` is off"
 DISABLED_AT_START = "mDNS was disabled at startup (--no-mdns)"
 NO_TIME = "the scan was skipped (--seconds 0)"
 

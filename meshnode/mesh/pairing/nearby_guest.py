@@ -40,7 +40,7 @@ class Nearby:
 
     def __init__(self, config: Config | None = None) -> None:
         settings = Config() if config is None else config
-        self._disabled_reason = "" if settings.mdns_enabled else "`mdns_enabled` is false"
+        self._disabled_reason = "" if settings.mdns_enabled else "`mdns_enabled` is off"
         self._seen: dict[bytes, DiscoveredSite] = {}
         self._changed = ChangeNotifier()
         self._discovery = Discovery(

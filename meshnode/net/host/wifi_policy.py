@@ -55,11 +55,11 @@ def _refusal(network: Network, policy: WifiPolicy) -> str | None:
         return None
     match network:
         case Wired() if not policy.announce_on_wired_networks:
-            return "not a Wi-Fi network, and `announce_on_wired_networks` is false"
+            return "not a Wi-Fi network, and `announce_on_wired_networks` is off"
         case Unknown(why) if not policy.announce_on_unknown_networks:
-            return f"the network type is unknown ({why}), and `announce_on_unknown_networks` is false"
+            return f"the network type is unknown ({why}), and `announce_on_unknown_networks` is off"
         case Wifi(None, why) if not policy.announce_on_unknown_networks:
-            return f"the Wi-Fi name is unknown ({why}), and `announce_on_unknown_networks` is false"
+            return f"the Wi-Fi name is unknown ({why}), and `announce_on_unknown_networks` is off"
         case Wifi(bytes(ssid)) if ssid not in policy.trusted_ssids:
             return f"connected to {quote_ssid(ssid)}, which is not in `trusted_ssids`"
     return None

@@ -55,21 +55,21 @@ async def test_status_reports_quiet_interfaces_once_and_why_mdns_is_off(
 ) -> None:
     status = await node.status()
     quiet = 'quiet on docker0: joined to "Cafe"'
-    said = {"discovery": quiet, "discovery_off": "`mdns_enabled` is false"}
+    said = {"discovery": quiet, "discovery_off": "`mdns_enabled` is off"}
 
     async def told() -> Status:
         return msgspec.structs.replace(status, **said)
 
     monkeypatch.setattr(node, "status", told)
     shown = await meshnode("status", home=home.path)
-    assert f"discovery: {quiet} (`mdns_enabled` is false)\n" in shown.out
+    assert f"discovery: {quiet} (`mdns_enabled` is off)\n" in shown.out
 
 
 @pytest.mark.parametrize(
     ("found", "says"),
     [
         (
-            DiscoverView(running=True, discovery="off", deaf="`mdns_enabled` is false"),
+            DiscoverView(running=True, discovery="off", deaf="`mdns_enabled` is off"),
             "Could not search the network: `mdns",
         ),
         (DiscoverView(running=True, discovery="on"), "No devices found on this network."),

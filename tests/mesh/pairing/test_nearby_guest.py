@@ -85,5 +85,5 @@ async def test_the_not_found_error_lists_open_devices() -> None:
 
 async def test_the_not_found_error_mentions_disabled_mdns() -> None:
     async with Nearby.looking(Config(mdns_enabled=False)) as nearby:
-        with pytest.raises(PairingError, match="`mdns_enabled` is false"):
+        with pytest.raises(PairingError, match="`mdns_enabled` is off"):
             await nearby.find("desk", 0.0)

@@ -19,9 +19,9 @@ HOME, CAFE, NAMELESS = Wifi(b"Home Wi-Fi"), Wifi(b"Cafe"), Wifi(None, "nmcli is 
 CABLE, ODD = Wired(), Unknown("netsh exited with code 1")
 
 NOT_TRUSTED = 'connected to "Cafe", which is not in `trusted_ssids`'
-NO_NAME = "the Wi-Fi name is unknown (nmcli is not installed), and `announce_on_unknown_networks` is false"
-NO_CABLE = "not a Wi-Fi network, and `announce_on_wired_networks` is false"
-NO_KIND = "the network type is unknown (netsh exited with code 1), and `announce_on_unknown_networks` is false"
+NO_NAME = "the Wi-Fi name is unknown (nmcli is not installed), and `announce_on_unknown_networks` is off"
+NO_CABLE = "not a Wi-Fi network, and `announce_on_wired_networks` is off"
+NO_KIND = "the network type is unknown (netsh exited with code 1), and `announce_on_unknown_networks` is off"
 
 
 @pytest.mark.parametrize(

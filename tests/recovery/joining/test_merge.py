@@ -251,5 +251,5 @@ async def test_closing_the_node_ends_a_join_that_waits_for_approval(tmp_path: Pa
 
 async def test_pairing_by_name_fails_at_once_without_mdns(tmp_path: Path) -> None:
     async with separate(tmp_path / "b") as b, asyncio.timeout(PATIENCE_S):
-        with pytest.raises(PairingError, match="`mdns_enabled` is false"):
+        with pytest.raises(PairingError, match="`mdns_enabled` is off"):
             await b.pair("desk", timeout_s=1e9)
