@@ -71,7 +71,7 @@ def live_metrics(storage: Storage, network: Network | None) -> list[MetricView]:
 def _store_metrics(mesh: MeshSnapshot, database: Path) -> Iterator[MetricView]:
     tx = mesh.tx
     yield single("meshnode_log_events", GAUGE, "Events that the log retains.", event_counts.total(tx))
-    yield single("meshnode_held_events", GAUGE, "Events held for a missing table.", sum(mesh.waiting.values()))
+    yield single("meshnode_held_events", GAUGE, "Events held for a missing table.", mesh.held)
     ignored = [each.values for each in ignored_columns(tx) if not is_internal(each.name)]
     yield single("meshnode_ignored_columns", GAUGE, "Columns in events that a table here ignores.", len(ignored))
     yield single("meshnode_ignored_values", GAUGE, "Values ignored in those columns.", sum(ignored))

@@ -83,7 +83,7 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         hidden_rows=sum(view.hidden_rows for view in tables),
         rows_more=any(view.rows_more for view in tables),
         events=event_counts.total(tx),
-        held=sum(mesh.waiting.values()),
+        held=mesh.held,
         blobs=blobs_view(tx),
         open_invites=invite_store.open_count(tx, mesh.now_ms),
         expired_invites=invite_store.expired_count(tx, mesh.now_ms),

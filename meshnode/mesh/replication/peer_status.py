@@ -87,7 +87,9 @@ class MeshSnapshot:
         self.reports = ReportReader(tx, membership, self.applied, now_ms)
         held = queries.held_tables(tx)
         # The events of a table that the user has stopped syncing stay held, which needs no fix.
-        self.left_out = (_local_tables(tx) | _released_tables(tx)).intersection(held) if held else set()
+        local, released = (_local_tables(tx), _released_tables(tx)) if held else (set(), set())
+        self.left_out = (local | released).intersection(held)
+        self.held = sum(events for table, events in held.items() if table not in local)
         self.waiting = {table: events for table, events in held.items() if table not in self.left_out}
 
     def _watermarks_of(self, site: bytes) -> dict[GroupName, PeerWatermark]:
