@@ -65,6 +65,10 @@ def assert_reports(home, expected):
         "status": {field: expected["status"][field] for field in STATUS_FIELDS},
         "peers": [{field: peer[field] for field in ("site", "name", "role", "retired")} for peer in expected["peers"]],
     }
+    # A released file's changes are still `held`, but since 0.6.0 nothing is `waiting` for its tables.
+    stable["status"]["waiting"] = {
+        table: events for table, events in expected["status"]["waiting"].items() if not table.startswith("released.")
+    }
     for command, old in (expected | stable).items():
         assert restricted(ask(home, *command.split()), old) == old, command
 
