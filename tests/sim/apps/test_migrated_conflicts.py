@@ -420,9 +420,9 @@ def test_a_deleted_row_is_listed_with_its_cleared_cell_instead_of_a_renames_outd
         await asyncio.sleep(1)
         await mesh.execute(a, "UPDATE t0 SET b = 'v3'")
         await act(mesh, a, "sync")
-        (conflict,) = (each for each in await c.node.conflicts() if each.kind == "incomplete")
-        (row,) = (side.value for side in (conflict.ours, conflict.theirs) if side.value)
-        assert row.get("title") is None
+        rows = [side.value for each in await c.node.conflicts() for side in (each.ours, each.theirs) if side.value]
+        assert any(row.get("b") == "v3" for row in rows)
+        assert not any("v1" in row.values() for row in rows)
 
     schema = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")])
     features = "migrations", "database", "declared_versions", "accepts"
