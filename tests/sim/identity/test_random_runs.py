@@ -52,7 +52,7 @@ def test_a_run_with_accidents_passes():
 @pytest.mark.skipif(not LAST_RELEASE_PACKAGES.exists(), reason=NEEDS_INSTALL)
 def test_a_run_from_the_homes_of_the_last_release_passes():
     outcome = run(plan_of(5, ("database", "counted_ids", "migrations", "last_release"), range(5)))
-    assert_passes(outcome, needless=2)
+    assert_passes(outcome, needless=2, doubled=1)
     assert outcome.happened["upgrades"] == 2
     assert outcome.happened["conflicts"] > 0
 
