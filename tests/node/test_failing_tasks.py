@@ -7,6 +7,7 @@ import asyncio
 import sqlite3
 from contextlib import closing
 from functools import partial
+from functools import partial
 
 import pytest
 from support import waiting
@@ -154,8 +155,14 @@ async def test_exception_in_each_task_of_a_connection_is_logged_and_sync_resumes
     kinds = sorted(set(connected).difference(await lasting_kinds()))
     await mesh.heal()
     assert len(kinds) > 3
+
+    async def has_task(kind):
+        await send_blob(files)  # this opens the connection's streams, unless the sync folder is faster
+        await asyncio.sleep(0.1)
+        return idle_waiters(kind)
+
     for kind in kinds:
-        await send_blob(files)  # so that there is a connection, with its streams
+        await eventually(partial(has_task, kind))
         await raise_in(kind, mesh, caplog)
     await check_sync(mesh, files, tmp_path)
 
