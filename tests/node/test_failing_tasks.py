@@ -7,7 +7,6 @@ import asyncio
 import sqlite3
 from contextlib import closing
 from functools import partial
-from functools import partial
 
 import pytest
 from support import waiting
