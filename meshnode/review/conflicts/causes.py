@@ -39,7 +39,7 @@ from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_family import RowFamily
 from meshnode.store.tables.row_heads import HeadReader
 from meshnode.store.tables.value_lookup import lookup_event
-from meshnode.tables.definitions.mesh_schema import MeshSchema
+from meshnode.tables.definitions.mesh_schema import MeshSchema, MeshTable
 from meshnode.tables.definitions.versions import AppVersion
 
 _NAMED_ROWS: Final = 3  # per table in a sentence
@@ -173,12 +173,15 @@ class Causes:
 
     def migration_at(self, table_no: int, ranks: Iterable[Rank]) -> Batch | None:
         """Return the migration with which one of a table's writes was captured, preferring the later write."""
-        entry = self._tables.numbered(self.tx, table_no)
-        table = self._mesh and self._mesh.tables.get((entry.schema, entry.name))
+        table = self._mesh_table(table_no)
         for rank in sorted(ranks, reverse=True):
             if table and (period := table.period(rank)) and period.starts_with(hlc_of_rank(rank)):
-                return Batch(entry.schema, period.version)
+                return Batch(self._tables.numbered(self.tx, table_no).schema, period.version)
         return None
+
+    def _mesh_table(self, table_no: int) -> MeshTable | None:
+        entry = self._tables.numbered(self.tx, table_no)
+        return self._mesh.tables.get((entry.schema, entry.name)) if self._mesh else None
 
     @cached_property
     def accidents(self) -> dict[bytes, Batch]:
@@ -375,9 +378,8 @@ class Causes:
 
         They are no part of the edit, so the conflict neither lists nor restores them.
         """
-        named = self._tables.numbered(self.tx, entry.row.table_no)
-        table = self._mesh and self._mesh.tables.get((named.schema, named.name))
-        if not (table and entry.kind is Kind.DELETE and (ranks := entry.write.cells)):
+        ranks = entry.write.cells if entry.kind is Kind.DELETE else None
+        if not (ranks and (table := self._mesh_table(entry.row.table_no))):
             return set()
         renames = [(name, former) for name, former in table.renames() if name in ranks]
         writes = {x.rank: x.columns for x in whole_rows.history(self.tx, *entry.row) if x.columns} if renames else {}
