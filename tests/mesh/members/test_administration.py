@@ -6,7 +6,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopback, until
+from support.nodes import PATIENCE_S, TABLE, add_notes, changes_until, free_port, linked, loopback, until
 from support.records import site_key
 from support.waiting import moment
 
@@ -249,7 +249,7 @@ def joined_ms(node: Node, member: Node) -> int:
 async def test_a_time_that_cannot_be_meant_changes_nothing(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b") as (a, b):
         await b.put(TABLE, {"id": "b"}, {"title": "by b"})
-        await agree(a, b)
+        await changes_until(a, "b")
         with pytest.raises(UsageError, match="before b joined"):
             await a.retire("b", at_ms=joined_ms(a, b) - 1)
         with pytest.raises(UsageError, match="in seconds"):
@@ -265,7 +265,7 @@ async def test_rows_of_devices_added_by_a_stolen_device_survive_its_retirement(t
     async with mesh(tmp_path, "a", "b") as (a, b):
         recovery = str(tmp_path / "recovery")
         await b.put(TABLE, {"id": "b"}, {"title": "by b"})
-        await agree(a, b)
+        await changes_until(a, "b")
         with pytest.raises(MembershipError, match=r"also remove .*'b'"):
             await b.retire("a", at_ms=joined_ms(b, a), recovery=recovery)
         assert (await b.get(TABLE, {"id": "b"})) is not None, "nothing was taken back"
