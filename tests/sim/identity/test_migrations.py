@@ -115,3 +115,31 @@ def test_an_update_under_a_stale_id_is_listed_although_it_is_read_with_a_migrati
         await actions.migrate(mesh, a, None)
 
     assert play(history, schema=Schema(migrations=(("add", "lists"),))).findings == []
+
+
+def test_a_hidden_row_is_equal_on_devices_of_which_one_has_proof_of_a_rename():
+    insert = "INSERT INTO labels (name, tag, note, code) VALUES ('{}', {}, '{}', '{}')"
+
+    async def history(mesh):
+        a, b = await apart(mesh, insert.format("red", 100, "Hot", "w"))
+        await mesh.execute(b, insert.format("home", 101, "Cosy", "x"))
+        await asyncio.sleep(1)
+        await mesh.execute(a, insert.format("work", 102, "Busy", "x"))
+        await actions.sync(mesh, a)
+        await a.stop()
+        await actions.migrate(mesh, a, None)
+        await actions.migrate(mesh, a, None)
+        await a.start()
+        for _ in range(2):
+            await actions.migrate(mesh, b, None)
+            await asyncio.sleep(3)
+        await actions.sync(mesh, a)
+        await mesh.execute(b, "DELETE FROM labels WHERE name = 'home'")
+        await actions.sync(mesh, a)
+        (conflict,) = await a.node.conflicts()
+        await a.node.acknowledge_conflict(conflict.id)
+        await actions.sync(mesh, a)
+        assert [row["note"] for row in mesh.rows(b)["labels"]] == ["Hot", "Busy"]
+
+    schema = Schema(unique=("labels",), migrations=(("rebuild", "labels"), ("rename", "labels")))
+    assert play(history, schema=schema).findings == []

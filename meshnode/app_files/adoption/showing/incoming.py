@@ -147,9 +147,9 @@ class Incoming:
         `old` is its present base, and `is_shown` says whether the file has the row now.
         """
         workspace = self._workspace
-        provenance, former_names = workspace.provenance(table), workspace.bindings[table.no].renamed
+        provenance = workspace.provenance(table)
         outdated = self._outdated(table, old, stored) if provenance.rewritten else []
-        renamed = store_rows.carry_over(workspace.tx, table, stored, former_names) if former_names else {}
+        renamed = workspace.carried_over(table, stored)
         values = stored.values
         if outdated or renamed:
             values = {**values, **renamed, **{name: old.values[name] for name in outdated}}

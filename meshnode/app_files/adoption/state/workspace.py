@@ -142,6 +142,18 @@ class Workspace:
         binding = self.bindings[table.no]
         return self.known_renames(table) | binding.unchecked_renames | binding.renamed
 
+    def carried_over(self, table: BoundTable, stored: StoreRow) -> Values:
+        """Return the values that this file shows although a row has them only under their columns' former names.
+
+        For a value that is listed as not converted, any member's rename counts, so that all files show the same.
+        """
+        renamed, provenance = self.bindings[table.no].renamed, self.provenance(table)
+        if provenance.unconverted:
+            reported = dict(self.reported_renames(table))
+            listed = (name for name in reported if provenance.is_unconverted(name, stored.newest([name])))
+            renamed = {name: reported[name] for name in listed} | renamed
+        return store_rows.carry_over(self.tx, table, stored, renamed) if renamed else {}
+
     def new_names(self, table: BoundTable) -> dict[str, str]:
         """Map former names to columns. A former name that the table uses again belongs to another column."""
         return {former: name for name, former in self.former_names(table).items() if former not in table.cells}
@@ -160,7 +172,7 @@ class Workspace:
 
         That adds the values stored under a column's former name, and the defaults and unsigned values in `base.kept`.
         """
-        values = {**stored.values, **store_rows.carry_over(self.tx, table, stored, self.bindings[table.no].renamed)}
+        values = {**stored.values, **self.carried_over(table, stored)}
         return {**values, **base.still_kept(values)} if base else values
 
     def listed_row(self, table: BoundTable, values: Values) -> Values:
