@@ -32,10 +32,8 @@ def connection(*, is_client: bool) -> MutualConnection:
     return made
 
 
-def test_the_installed_minor_release_is_the_reviewed_one() -> None:
-    assert aioquic.__version__.split(".")[:2] == ["1", "12"], (
-        "read quic/connection.py and tls.py again, then change this"
-    )
+def test_the_installed_release_is_the_reviewed_one() -> None:
+    assert aioquic.__version__ == "1.12.2", "read quic/connection.py and tls.py again, then change this"
 
 
 def test_each_side_receives_the_certificate_of_the_other() -> None:
@@ -58,11 +56,21 @@ def test_the_key_exchange_is_post_quantum(monkeypatch) -> None:
     assert groups == [tls.Group.X25519MLKEM768]
 
 
+def test_a_raised_stream_limit_is_sent_although_no_data_arrives() -> None:
+    wire = Wire()
+    wire.send(wire.client, 1)
+    wire.run(1)
+    wire.server.quic.set_stream_limit(wire.server.quic.stream(0), 2**30)
+    wire.ping(wire.server)
+    wire.run(1)
+    assert wire.client.quic.stream(0).max_stream_data_remote == 2**30
+
+
 def test_the_private_attributes_exist() -> None:
     made = connection(is_client=False)
-    for name in ("_state", "_handshake_confirmed", "_spaces", "_streams"):
+    for name in ("_state", "_handshake_confirmed", "_spaces", "_streams", "_streams_credited"):
         assert hasattr(made, name), name
-    for name in ("_network_paths", "_streams_queue", "_queue_stream", "_promote_network_path", "_max_datagram_size"):
+    for name in ("_network_paths", "_streams_queue", "_promote_network_path", "_max_datagram_size"):
         assert hasattr(made, name), name
     assert made._close_at is None
     assert hasattr(QuicStream().sender, "_buffer")

@@ -62,7 +62,7 @@ async def test_an_unread_stream_blocks_its_writer_but_not_the_sync_streams(ends)
     await eventually(lambda: len(ends[1].events) == 3 * MIB and ends[1].control == b"ack")
     assert not writing.done()
     reading = asyncio.create_task(read_all(theirs))
-    await writing
+    await asyncio.wait_for(writing, PATIENCE_S * 3)
     ours.close()
     assert len(await reading) == size
 
