@@ -84,6 +84,17 @@ def test_rows_that_a_migration_has_converted_stay_the_same_rows(copy, name, tmp_
     assert listed(devices) == []
 
 
+@pytest.mark.parametrize("takes_turns", [True, False])
+def test_a_tables_only_row_stays_single_if_a_migration_refills_it(takes_turns, tmp_path):
+    devices = a, b = with_profile(tmp_path, SCHEMA, None, INSERT)
+    migration = refill("id, name, price * 100, note")
+    migrate(a, migration, stopped=True)
+    if takes_turns:
+        sync(*devices, strict=False)
+    migrate(b, migration)
+    assert (agreed(devices, ITEMS), listed(devices)) == ([(4, "Radio", 4500, None)], [])
+
+
 @pytest.mark.parametrize("copy", [rebuild, refill])
 def test_a_converted_row_shows_a_concurrent_edit_and_lists_a_concurrent_delete(copy, tmp_path):
     devices = a, b = with_profile(tmp_path, SCHEMA, None, ROWS)

@@ -143,3 +143,14 @@ def test_a_hidden_row_is_equal_on_devices_of_which_one_has_proof_of_a_rename():
 
     schema = Schema(unique=("labels",), migrations=(("rebuild", "labels"), ("rename", "labels")))
     assert play(history, schema=schema).findings == []
+
+
+def test_a_child_does_not_join_the_row_that_replaces_a_tables_only_one_after_a_migration():
+    async def history(mesh):
+        a, b = await apart(mesh, LIST.format(1, 101, "Rent"))
+        await mesh.execute(a, "INSERT INTO items (tag, list) VALUES (201, 1)")
+        await b.stop()
+        await actions.migrate(mesh, b, None)
+        await mesh.execute(b, "DELETE FROM lists", LIST.format(1, 102, "Power"))
+
+    assert play(history, schema=Schema(migrations=(("add", "labels"),))).findings == []

@@ -184,10 +184,10 @@ class FileReader:
         return True
 
     def _was_emptied(self, table: BoundTable) -> bool:
-        """Return whether the part has at some point deleted all of a table's rows."""
+        """Return whether the part has at some point deleted all of a table's rows, and those were several."""
         session = self._session
         deleted = app_file.most_rows_removed(self._db, table.app, session.state.captured_to, self._part.until)
-        return bool(deleted) and deleted >= session.run(lambda workspace: file_rows.count_shown(workspace.tx, table.no))
+        return deleted > 1 and deleted >= session.run(lambda workspace: file_rows.count_shown(workspace.tx, table.no))
 
     def _expect_starter_rows(self, migration: Migration) -> StarterCapture:
         session, data = self._session, migration.users_data
