@@ -329,3 +329,17 @@ def test_choosing_a_row_that_has_returned_to_a_file_also_clears_its_later_values
             await mesh.choose(b, conflict, conflict.theirs)
 
     assert play(history).findings == []
+
+
+@pytest.mark.parametrize("features", [(), ("dense_ids",)])
+def test_a_deleted_line_is_listed_if_it_returns_under_a_doubled_list(features):
+    async def history(mesh):
+        a, b = await paired(mesh, INSERT.format(1, 100, "first"))
+        await mesh.execute(a, "DELETE FROM lists", INSERT.format(1, 101, "March"), LINE.format(1, 201))
+        await actions.sync(mesh, a)
+        mesh.cut(b)
+        await actions.rebuild(mesh, b, Chance(0, ""))
+        await mesh.execute(a, "DELETE FROM lines")
+        await mesh.execute(b, "UPDATE lists SET title = 'Paid'")
+
+    assert play(history, *features).findings == []

@@ -184,8 +184,11 @@ class Matcher:
             self._classify_write(workspace, row, base, own, stored, note)
         elif state.was_ahead:  # sign the nulls too, or another device's older values could fill those cells
             found.cleared = nulls
-        if stored is None and old_keys and not self._pairing:
-            self._match_key_change(workspace, old_keys, key, values, found)
+        if stored is None and not self._pairing:
+            if old_keys:
+                self._match_key_change(workspace, old_keys, key, values, found)
+            if table.app.key_of(own) != table.app.key_of(values):  # it follows a parent to another id
+                self._list_if_deleted(workspace, table.keys_like(workspace.tx, values), key, values)
         queue, at_ms = (Queue.WRITTEN, note.written_ms) if note else (Queue.FOUND, state.modified_ms)
         self._unsaved.append((row, base, queue, at_ms))
 
