@@ -214,6 +214,7 @@ class MutualConnection(QuicConnection):
     def set_stream_limit(self, stream: QuicStream, limit: int) -> None:
         """Let the peer send up to this offset, and keep aioquic from raising the limit itself."""
         stream.max_stream_data_local, stream.max_stream_data_local_window = limit, 0
+        assert stream.stream_id is not None  # only a crypto stream has none
         self._streams_credited[stream.stream_id] = stream
 
     def unacknowledged(self, stream_id: int) -> int:
