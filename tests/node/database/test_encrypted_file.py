@@ -11,6 +11,7 @@ from support.encrypted_files import MARK, NOTES, command, files_with_mark, notes
 from support.own_database import sql, until
 
 from meshnode import open_database, restore
+from meshnode.app_files.adoption.showing import deferred_values
 from meshnode.errors import UsageError
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs("sqlcipher3")]
@@ -67,6 +68,45 @@ def test_no_file_shows_a_value_after_edits_a_migration_a_conflict_a_backup_and_a
     assert bool(files_with_mark(ours)) != encrypt
     with open_node(home) as desk:
         assert notes(desk.database(file)) == sorted([*synced, f"{MARK} committed"])
+
+
+def test_large_values_are_checked_out_whole_and_stay_unreadable(tmp_path, monkeypatch):
+    monkeypatch.setattr(deferred_values, "_HELD_BYTES", 0)  # each is read back from the store, as in a large checkout
+    body = f"'{MARK}é' || hex(randomblob(%d))"
+    changes = [
+        f"INSERT INTO photo VALUES (1, 'a', 0, {body % 3000}), (2, 'b', 0, CAST({body % 3000} AS BLOB))",
+        f"INSERT INTO photo VALUES (3, 'c', 0, CAST({body % 700_000} AS BLOB))",  # too large for an event
+        "UPDATE photo SET seen = 1",
+        "UPDATE photo SET body = CAST(body AS BLOB) WHERE id = 1",
+        "UPDATE photo SET name = NULL; UPDATE photo SET name = char(100 - id)",  # two rows swap a unique value
+        "UPDATE photo SET id = id + 10",
+        "DELETE FROM photo WHERE id = 11",
+    ]
+    with (
+        open_node(tmp_path / "desk", encrypt=True) as desk,
+        open_node(tmp_path / "lap", encrypt=True, invite=desk.invite().invite) as lap,
+    ):
+        here, there = desk.database(tmp_path / "desk.db"), lap.database(tmp_path / "lap.db")
+        for each in here, there:
+            with each.migration():
+                sql(each, "CREATE TABLE photo (id INTEGER PRIMARY KEY, name TEXT UNIQUE, seen INTEGER, body)")
+
+        def are_equal():
+            return sql(there, "SELECT * FROM photo ORDER BY id") == sql(here, "SELECT * FROM photo ORDER BY id")
+
+        for change in changes:
+            sql(here, *change.split("; "))
+            until(are_equal)
+        here.undo()
+        until(are_equal)
+        desk.wait_synced()
+        assert sql(there, "SELECT id, typeof(body), length(body) FROM photo ORDER BY id") == [
+            (11, "blob", 6013),
+            (12, "blob", 6013),
+            (13, "blob", 1_400_013),
+        ]
+        assert (lap.conflicts(), lap.check().count) == ([], 0)
+        assert not files_with_mark(tmp_path)
 
 
 def test_a_backup_restores_the_file_encrypted(tmp_path):
