@@ -26,6 +26,7 @@ _TAG_SHIFT: Final = 23
 _SLOT_SHIFT: Final = 47
 _SLOTS: Final = 1 << 6
 _BELOW_SLOT: Final = (1 << _SLOT_SHIFT) - 1
+TAG_MASK: Final = _BELOW_SLOT >> _TAG_SHIFT << _TAG_SHIFT  # the nonce and the check, which a changeset's events share
 
 
 class Mark(NamedTuple):

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.model.blobs import REFERENCE_SUFFIX
+from meshnode.model.changeset import TAG_MASK
 from meshnode.model.event import (
     ANCESTRY_CELL,
     Event,
@@ -267,6 +268,16 @@ def written_between(tx: Tx, site_no: int, first_ms: int, last_ms: int, limit: in
     """Return the position and table number of a site's events in a span of time. A limit of -1 means none."""
     sql = "SELECT position, table_no FROM meshnode_log WHERE site_no = ? AND physical BETWEEN ? AND ? LIMIT ?"
     return list(tx.execute(sql, (site_no, to_sql(first_ms), to_sql(last_ms), limit)))
+
+
+def of_changeset_near(tx: Tx, site_no: int, hlc: Hlc, within_ms: int, limit: int) -> list[tuple[int, int]]:
+    """Like `written_between`, for the events of one changeset that are close in time to the one with this clock."""
+    sql = (
+        "SELECT position, table_no FROM meshnode_log"
+        " WHERE site_no = ? AND physical BETWEEN ? AND ? AND logical & ? = ? LIMIT ?"
+    )
+    span = to_sql(max(hlc.physical - within_ms, 0)), to_sql(hlc.physical + within_ms)
+    return list(tx.execute(sql, (site_no, *span, TAG_MASK, hlc.logical & TAG_MASK, limit)))
 
 
 def clock_from(tx: Tx, site_no: int, hlc: Hlc) -> Hlc | None:

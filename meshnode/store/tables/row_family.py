@@ -16,7 +16,7 @@ from meshnode.model.changeset import mark_of
 from meshnode.model.collations import comparable_text
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
-from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.hlc import Hlc, Rank, hlc_of_rank
 from meshnode.model.schema_records import ForeignKey, TableDefinition
 from meshnode.model.tokens import is_internal, parent_name, without_internal
 from meshnode.store.log import event_log, schema_records
@@ -157,18 +157,17 @@ class RowFamily:
         mark = mark_of(site, hlc)  # the clock encodes the changeset; None if the event has none
         if mark is None or row.table_no not in self._parent_tables:
             return []
-        if (mark.changeset, hlc.physical) not in self._searched and self._index_deletes(site, hlc.physical):
+        if (mark.changeset, hlc.physical) not in self._searched and self._index_deletes(site, hlc):
             self._searched.add((mark.changeset, hlc.physical))
         children = self._deleted_children[mark.changeset, row]
         return [each for each in children if abs(hlc_of_rank(each[1]).physical - hlc.physical) <= _TOGETHER_MS]
 
-    def _index_deletes(self, site: bytes, at_ms: int) -> bool:
-        """Index by parent the rows that a site deleted around a time. Return False if there are too many."""
+    def _index_deletes(self, site: bytes, hlc: Hlc) -> bool:
+        """Index by parent the rows that a changeset deleted around a clock. Return False if there are too many."""
         site_no = SiteNumbers().find(self._tx, site)
         # SQLite takes -1 for no limit. One event beyond the limit shows that there are too many.
         limit = -1 if self._thorough else _QUICK_EVENTS + 1
-        span = (max(at_ms - _TOGETHER_MS, 0), at_ms + _TOGETHER_MS)
-        found = [] if site_no is None else event_log.written_between(self._tx, site_no, *span, limit)
+        found = [] if site_no is None else event_log.of_changeset_near(self._tx, site_no, hlc, _TOGETHER_MS, limit)
         if len(found) == limit:
             self.skipped += 1
             return False
