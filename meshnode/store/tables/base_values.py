@@ -16,6 +16,7 @@ from meshnode.store.tables.pending_rows import OF_FILE, RowId
 
 LARGE: Final = 4 * KIB  # bytes or characters; a shorter value stays in its record
 
+_MISSING: Final = f"a large value in the base of an adopted row is missing; {REPAIR_ADVICE}"
 _RELEASE: Final = """
     DELETE FROM meshnode_base_value_uses AS used WHERE NOT EXISTS (
         SELECT 1 FROM meshnode_base WHERE table_no = used.table_no AND key = used.key AND instr(row, used.digest)
@@ -34,7 +35,11 @@ def add(tx: Tx, row: RowId, digest: bytes, content: Content) -> None:
 
 def read(tx: Tx, digest: bytes) -> Content:
     """Return a value. Raises CorruptStateError if it is missing."""
-    return read_ahead(tx, digest, 0)[digest]
+    found = tx.execute("SELECT content FROM meshnode_base_values WHERE digest = ?", (digest,)).fetchone()
+    if found is None:
+        raise CorruptStateError(_MISSING)
+    content: Content = found[0]
+    return content
 
 
 def read_ahead(tx: Tx, digest: bytes, size: int) -> dict[bytes, Content]:
@@ -49,7 +54,7 @@ def read_ahead(tx: Tx, digest: bytes, size: int) -> dict[bytes, Content]:
             if size < 0:
                 break
     if digest not in values:
-        raise CorruptStateError(f"a large value in the base of an adopted row is missing; {REPAIR_ADVICE}")
+        raise CorruptStateError(_MISSING)
     return values
 
 

@@ -8,6 +8,7 @@ import pytest
 from support.older_formats import BACK_TO_FORMAT_17
 from support.working_copies import Killed, adopted, agreed, listed, sync
 
+from meshnode.app_files.adoption.rounds import blob_writes
 from meshnode.app_files.adoption.showing import batches, deferred_values
 from meshnode.mesh.blobs import garbage
 from meshnode.mesh.retention import erasure, eviction
@@ -184,6 +185,20 @@ def test_a_write_in_place_is_found_by_the_digest(tmp_path):
         blob.write(TWO)
     a.do("UPDATE photo SET seen = 1")
     assert agreed([a, b], "SELECT seen, body FROM photo") == [(1, TWO)]
+
+
+def test_the_search_for_writes_in_place_reads_only_the_values_that_differ(tmp_path, monkeypatch):
+    a, b = with_photo(tmp_path)
+    a.query("INSERT INTO photo VALUES ('l', 'second', 0, ?)", TWO)
+    sync(a, b)
+    with a.app() as db, db.blobopen("photo", "body", 1) as blob:
+        blob.write(THREE)
+    found, read = [], base_values.read
+    with monkeypatch.context() as counting:
+        counting.setattr(base_values, "read", lambda tx, digest: found.append(read(tx, digest)) or found[-1])
+        blob_writes.note(a.copy.session)
+    assert found == [ONE]
+    assert agreed([a, b], "SELECT body FROM photo ORDER BY id") == [(THREE,), (TWO,)]
 
 
 def test_a_crash_at_any_moment_loses_no_value(tmp_path):

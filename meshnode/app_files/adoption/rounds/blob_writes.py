@@ -9,16 +9,19 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final
 
+from meshnode.app_files.adoption.state import base_rows
+from meshnode.app_files.adoption.state.base_rows import Role
 from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.session import FileChangedError, Session
-from meshnode.app_files.adoption.state.shown_parents import holders
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import app_file
 from meshnode.app_files.sqlite.tables import AppTable, Values
 from meshnode.model.collations import define_collations
+from meshnode.store.sqlite.stored_bases import StoredValue
+from meshnode.store.tables import base_values
 from meshnode.store.tables.definition import quote
 
-_PAGE_ROWS: Final = 64  # few, because they may be large
+_PAGE_ROWS: Final = 256
 
 
 def note(session: Session) -> None:
@@ -40,7 +43,7 @@ def _written_keys(session: Session, db: sqlite3.Connection, table: BoundTable) -
         for known in session.run(partial(_base_values, table, keys[start : start + _PAGE_ROWS])):
             key = table.app.key_of(known)
             found = app_file.read_row(db, table.app, key)
-            if found and any(_is_overwritten(known.get(name), found[name]) for name in table.app.columns):
+            if found and any(_is_overwritten(session, known.get(name), found[name]) for name in table.app.columns):
                 yield key
 
 
@@ -54,10 +57,18 @@ def _keys_with_blobs(db: sqlite3.Connection, table: AppTable) -> list[app_file.K
 
 
 def _base_values(table: BoundTable, keys: Sequence[app_file.Key], workspace: Workspace) -> list[Values]:
+    """Return the rows as the base has them, with digests in place of large values."""
     claims = list(filter(None, map(table.app.uniques[0].claim, keys)))
-    return [base.file_row for _, base in holders(workspace.tx, table.no, claims)]
+    shown = base_rows.linked_to_any(workspace.tx, table.no, claims, Role.HOLDER, Role.HOLDER)
+    bases = base_rows.load_deferred(workspace.tx, table.no, sorted({row.key for row in shown}))
+    return [base.file_row for base in bases.values()]
 
 
-def _is_overwritten(known: object, found: object) -> bool:
+def _is_overwritten(session: Session, known: object, found: object) -> bool:
     """A write in place cannot change a value's type or length."""
-    return type(known) is bytes and type(found) is bytes and len(found) == len(known) and found != known
+    if type(found) is not bytes or known == found:
+        return False
+    if type(known) is StoredValue:
+        digest = known.digest
+        known = session.run(lambda workspace: base_values.read(workspace.tx, digest))
+    return type(known) is bytes and len(found) == len(known)
