@@ -222,8 +222,14 @@ class _Describer:
     def view(self, transaction: LoggedTransaction) -> TransactionView | None:
         """Describe a transaction, unless it is held or revoked, or wrote only internal cells or merge results."""
         table_nos = [no for no in transaction.table_nos if no in self._tables]
-        rows = (RowId(no, key) for no in table_nos for key in transaction.rows(self._tx, no))
-        listed = list(islice((each for row in rows for each in self._changed_row(transaction, *row)), _ROWS_LISTED))
+        listed, unchanged = list[ChangedRow](), 0
+        for row in (RowId(no, key) for no in table_nos for key in transaction.rows(self._tx, no)):
+            if changed := self._changed_row(transaction, *row):
+                listed.append(changed)
+            else:
+                unchanged += 1
+            if len(listed) == _ROWS_LISTED:  # the rest are only counted
+                break
         if not listed:
             return None
         return TransactionView(
@@ -233,16 +239,15 @@ class _Describer:
             name=self._names.get(transaction.site, ""),
             tables=[self._tables[no] for no in table_nos],
             rows=listed,
-            # `rows` continues after the listed ones. The rest are only counted.
-            count=len(listed) + sum(1 for _ in rows),
+            count=sum(transaction.count_rows(self._tx, no) for no in table_nos) - unchanged,
         )
 
-    def _changed_row(self, transaction: LoggedTransaction, table_no: int, key: bytes) -> Iterator[ChangedRow]:
-        """Yield what a transaction did to a row, or nothing if it wrote only merge results or internal cells."""
+    def _changed_row(self, transaction: LoggedTransaction, table_no: int, key: bytes) -> ChangedRow | None:
+        """Return what a transaction did to a row, or None if it wrote only merge results or internal cells."""
         history = self._history(table_no)
         in_transaction = history.events_in(key, transaction)
         if all(map(self._merged(table_no).is_write_back, in_transaction)):
-            return
+            return None
         before = self._row_before(history, key, in_transaction[0].rank)
         after = RowMerge(before.state.copy())
         after.values.update(before.values)
@@ -261,12 +266,12 @@ class _Describer:
         elif written:
             action = "update"
         else:
-            return  # only internal cells were written
+            return None  # only internal cells were written
         # The label uses earlier values too, so that a deleted row still has a name.
         deleted = history.row_before(key, last_delete, columns).values if last_delete and not before.values else {}
         known = deleted | before.values | after.values
         plain_key = without_internal(key_of(key))
-        yield ChangedRow(
+        return ChangedRow(
             table=history.table.text,
             key=plain_key,
             label=row_name(plain_key, {name: known[name] for name in columns if name in known}),

@@ -182,7 +182,7 @@ class RevertPlan:
         if (write := self._plan_write(state, current, past, merged)) is None:
             return None
         action, cells, obstacle = write
-        if reason := obstacle or self._obstacle(key_bytes, past, cells):
+        if reason := obstacle or self._obstacle(key, past, cells):
             return step.skipped(reason)
         if cells is None:
             missing = self._values_in_missing_columns(past)
@@ -252,20 +252,20 @@ class RevertPlan:
                     cells[name] = wanted[name]
         return cells
 
-    def _obstacle(self, key_bytes: bytes, past: PastRow, cells: Values | None) -> str:
+    def _obstacle(self, key: Values, past: PastRow, cells: Values | None) -> str:
         """Return why a row must not be written, or an empty string."""
         if self._previewed is not None and past.last_position > self._previewed:
             return CHANGED_SINCE
         # The adopted file cannot be read until its application closes it, so it may have later writes.
         if self._is_in_use:
             return _IN_USE
-        if not may_sign(self._site, queries.key_of(key_bytes)):
+        if not may_sign(self._site, key):
             return _OTHER_ORIGIN
         if cells is None:
             return ""
         if self.cutoff.site is not None and self._lacks_its_insert(past):
             return _EDITED_BY_OTHERS
-        if self.history.whole_rows.is_incomplete(key_bytes, past.state):
+        if self.history.whole_rows.is_incomplete(past.key_bytes, past.state):
             return _REMAINDER
         if self._mixes_children(past):
             return _TWO_PARENTS

@@ -1,7 +1,7 @@
 """The operation that writes a revert."""
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cache, partial
 from itertools import chain
 from pathlib import Path
@@ -21,6 +21,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.errors import ErrorText, UsageError
 from meshnode.limits import MIB
+from meshnode.merge.rows import RowState
 from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import Span
 from meshnode.review.history.revert_plan import CHANGED_SINCE, RevertStep
@@ -30,7 +31,7 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import queries, row_states
+from meshnode.store.tables import pending_rows, queries, row_states
 from meshnode.store.tables.counted_columns import CountedColumns
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.pending_rows import RowId
@@ -152,12 +153,12 @@ def _write_batch(
     """
     rows, changes, waiting = [], [], cache(partial(waiting_rows.keys, tx))
     tables = cache(partial(_Table.named, context, tx))
+    states = _states(tx, chain(*batch))
     for steps in batch:
         if steps[0].view.action == "skip":
             rows.append(steps[0].view)
         elif all(
-            step.key_bytes not in waiting(step.table_no)
-            and row_states.get(tx, step.table_no, step.key_bytes) == step.state
+            step.key_bytes not in waiting(step.table_no) and states.get((step.table_no, step.key_bytes)) == step.state
             for step in steps
         ):
             rows += [step.view for step in steps]
@@ -169,6 +170,15 @@ def _write_batch(
         has_skipped = any(each.action == "skip" for each in rows)
         write_changes(context, tx, changes, changeset=True, ends_undo=ends_undo, checks_triggers=has_skipped)
     return rows
+
+
+def _states(tx: Tx, steps: Iterable[RevertStep]) -> dict[tuple[int, bytes], RowState]:
+    """Return the present state of the rows, by table number and key."""
+    states = {}
+    for table_no, keys in pending_rows.by_table((step.table_no, step.key_bytes) for step in steps).items():
+        for key, (state, _) in row_states.load(tx, table_no, keys).items():
+            states[table_no, key] = state
+    return states
 
 
 class _Table(NamedTuple):
@@ -187,7 +197,7 @@ class _Table(NamedTuple):
 def _changes(context: Context, tx: Tx, table: _Table, step: RevertStep) -> Iterator[LocalChange]:
     """Yield the changes that carry out one step. Its cells are split if they are too large for one event."""
     entry, destination, counted = table
-    conflicts = conflict_store.derived(tx, destination.no, step.key_bytes)
+    conflicts = conflict_store.derived(tx, destination.no, step.key_bytes) if step.losers_after else []
     rejected = frozenset(each.id for each in conflicts if step.rejects(each))
     numbers = counted.among(step.cells or {})  # the same undo elsewhere is no second change
     view = View(AllExcept(step.unlisted), settles=rejected, undoes=step.undoes, deliberate=numbers)

@@ -22,7 +22,7 @@ from meshnode.model.ancestry import Periods
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.formatting import key_text
-from meshnode.model.hlc import LAST, Hlc, Rank, hlc_of_rank
+from meshnode.model.hlc import LAST, Hlc, Rank, hlc_of_rank, split_clock
 from meshnode.model.membership import Membership
 from meshnode.model.origin_keys import is_forged
 from meshnode.model.tokens import without_internal
@@ -78,7 +78,7 @@ class PastRow(NamedTuple):
 
 def time_of(rank: Rank | None) -> int:
     """Return the time of an event, or -1 for none."""
-    return -1 if rank is None else hlc_of_rank(rank).physical
+    return -1 if rank is None else split_clock(rank)[0]
 
 
 def is_settled(row: RowMerge, rank: Rank, columns: Collection[str]) -> bool:
@@ -222,6 +222,7 @@ class TableHistory:
         to_undo = set(filter(cutoff.excludes, state.ranks()))
         undone_winners, doubts = {}, self._skipped_version_doubts(key, cutoff)
         first_undone_ms = last_position = 0
+        of_any_site = Cutoff(cutoff.at_ms, first=cutoff.first)
         for position, event in self._logged(key, annotations=True):
             if event.is_annotation:  # it changes no cell, but the row's state may name it as the latest write
                 to_undo.discard(event.rank)
@@ -235,7 +236,7 @@ class TableHistory:
                 continue
             self.replay(past, [event])
             # Above the cutoff, another site's event may be followed by more excluded ones.
-            if not cutoff._replace(site=None).excludes(rank) and is_settled(past, rank, needed):
+            if not of_any_site.excludes(rank) and is_settled(past, rank, needed):
                 break
         values = large_values.load_available(self.tx, past.values)
 
@@ -253,7 +254,7 @@ class TableHistory:
             and not doubts
             # No missing event can have created or deleted the row, or written a changed cell, before the cutoff.
             and (bool(unchanged) or is_last_before_cutoff(past.state.upsert))
-            and (not past.state.exists or all(is_last_before_cutoff(past.state.columns.get(name)) for name in changed))
+            and (not past.state.exists or all(map(is_last_before_cutoff, set(map(past.state.columns.get, changed)))))
             # Every value is at hand, including the content of large ones.
             and all(name in past.values for name in unchanged if name in self.table.columns)
             and len(values) == len(past.values)

@@ -88,6 +88,10 @@ class LoggedTransaction:
                 seen.add(event.key_bytes)
                 yield event.key_bytes
 
+    def count_rows(self, tx: Tx, table_no: int) -> int:
+        """Count what `rows` yields."""
+        return len(event_log.written_keys(tx, [each.position for each in self._entries if each.table_no == table_no]))
+
     def events(self, tx: Tx, table_no: int) -> Iterator[Event]:
         """Yield its writes to a table, oldest first."""
         for entry in (each for each in self._entries if each.table_no == table_no):

@@ -41,9 +41,11 @@ class UnwrittenCells:
 
     def with_missed_edits(self, past: PastRow) -> PastRow:
         """Return a row in which each edit under a column's former name has replaced a migration's outdated copy."""
+        renames = [pair for pair in self._known_renames.items() if past.values.keys() >= set(pair)]
+        if not renames:
+            return past
         values, ranks, certain = dict(past.values), dict(past.state.columns), past.certain
-        renames = [(name, former) for name, former in self._known_renames.items() if {name, former} <= values.keys()]
-        events = whole_rows.history(self._history.tx, self._history.table.no, past.key_bytes) if renames else []
+        events = whole_rows.history(self._history.tx, self._history.table.no, past.key_bytes)
         names = {name: [name] for pair in renames for name in pair}  # each column's own and former names
         # A column that was renamed twice passes the edit on, so start with the oldest copy.
         for name, former in sorted(renames, key=lambda pair: ranks[pair[0]]):

@@ -24,7 +24,7 @@ from meshnode.store.blobs import references
 from meshnode.store.log import changes, event_counts, large_events
 from meshnode.store.sqlite import bulk, row_hashes
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.stored_events import id_prefix, load, may_contain, pack, verified
+from meshnode.store.sqlite.stored_events import id_prefix, load, may_contain, pack, packed_key, verified
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 
 _RANK: Final = struct.Struct(">QQ16sq")  # the clock, the site and the id prefix
@@ -109,9 +109,9 @@ def newest_of_row(
 ) -> Iterator[tuple[int, Event]]:
     """Yield the events of `of_row` up to a clock, highest rank first. Each is read only when it is reached."""
     for _, same_clock in groupby(row_hashes.newest_first(tx, table_no, key_bytes, up_to), itemgetter(0)):
-        found = ((at, parse(data)) for _, at in same_clock if (data := _read_of_table(tx, table_no, at)) is not None)
+        found = [(at, event) for _, at in same_clock if (event := _read_of_row(tx, table_no, key_bytes, at))]
         for position, event in sorted(found, key=lambda each: each[1].rank, reverse=True):
-            if event.key_bytes == key_bytes and (annotations or not event.is_annotation):
+            if annotations or not event.is_annotation:
                 yield position, event
 
 
@@ -122,10 +122,16 @@ def first_of_row(tx: Tx, table_no: int, key_bytes: bytes) -> Event | None:
     return event if event and event.key_bytes == key_bytes else None
 
 
-def _read_of_table(tx: Tx, table_no: int, position: int) -> bytes | None:
-    sql = "SELECT CAST(event AS BLOB) FROM meshnode_log WHERE position = ? AND table_no = ?"
-    row = tx.execute(sql, (position, table_no)).fetchone()
-    return None if row is None else load(tx, bytes(row[0]))
+def _read_of_row(tx: Tx, table_no: int, key_bytes: bytes, position: int) -> Event | None:
+    """Return the event at a position if it belongs to this row."""
+    sql = "SELECT CAST(event AS BLOB), id_prefix FROM meshnode_log WHERE position = ? AND table_no = ?"
+    if (row := tx.execute(sql, (position, table_no)).fetchone()) is None:
+        return None
+    stored, prefix = row
+    if packed_key(stored) == key_bytes and (data := verified(tx, stored, prefix)):
+        return reparse_event(data, key_bytes)  # it was validated before it was stored
+    event = parse(load(tx, bytes(stored)))
+    return event if event.key_bytes == key_bytes else None
 
 
 def rows_written_after(tx: Tx, table_no: int, after_ms: int, most: int) -> set[bytes] | None:
@@ -380,6 +386,19 @@ def read_row(tx: Tx, position: int) -> Event | None:
         return parse(checked_bytes(tx, position, *row))
     except EnvelopeError:
         unreadable(position)
+
+
+def written_keys(tx: Tx, positions: Sequence[int]) -> set[bytes]:
+    """Return the keys of the rows that the events at these positions write or delete. Most need not be parsed."""
+    keys, ancestry = set(), ANCESTRY_CELL.encode()
+    for values, parameters in bulk.values_lists([(each,) for each in positions]):
+        sql = f"SELECT position, event FROM meshnode_log WHERE position IN ({values})"  # noqa: S608  # placeholders
+        for position, stored in tx.execute(sql, parameters):
+            if (key := packed_key(stored)) and ancestry not in stored:  # only an event with that cell is an annotation
+                keys.add(key)
+            elif (event := read_row(tx, position)) and not event.is_annotation:
+                keys.add(event.key_bytes)
+    return keys
 
 
 def checked_bytes(tx: Tx, position: int, stored: object, prefix: object) -> bytes:

@@ -8,7 +8,6 @@ callers compare the keys of the events that they find.
 import logging
 import zlib
 from collections.abc import Iterable, Iterator
-from heapq import merge
 from typing import Any, Final
 
 from meshnode.errors import EnvelopeError
@@ -23,6 +22,7 @@ LOG = logging.getLogger("meshnode.storage")
 BUILD_STEP: Final = 100_000  # log positions between progress reports
 RANGE_BITS: Final = 14  # 16,384 positions; part of the stored format
 _PAGE: Final = 16  # entries read at a time by `newest_first`
+_ABOVE_POSITIONS: Final = 2**63 - 1
 
 _LOG_ROWS: Final = "SELECT position, table_no, physical, logical, event FROM meshnode_log"
 _IS_ENTRY: Final = "(range_no, row_hash, physical, logical, position) = (?, ?, ?, ?, ?)"
@@ -33,6 +33,13 @@ _RANGES: Final = """
 _ROW_IN_LOG: Final = """ranges
     CROSS JOIN meshnode_log_rows AS entry ON range_no = ranges.no AND row_hash = ?
     CROSS JOIN meshnode_log AS log ON log.position = entry.position AND table_no = ?"""
+# SQLite leaves a range at the first entry that misses the page. The newest range comes first, and mostly fills it.
+_NEWEST: Final = """
+    WITH RECURSIVE ranges(no) AS (
+        SELECT (SELECT max(range_no) FROM meshnode_log_rows)
+        UNION ALL SELECT no - 1 FROM ranges WHERE no > (SELECT min(range_no) FROM meshnode_log_rows))
+    SELECT physical, logical, position FROM ranges CROSS JOIN meshnode_log_rows ON range_no = no AND row_hash = ?
+    WHERE (physical, logical, position) < (?, ?, ?) ORDER BY physical DESC, logical DESC, position DESC LIMIT ?"""
 
 type Entry = tuple[int, int, int | bytes, int | bytes, int]
 """The range, the row's hash, the two parts of the clock, and the log position."""
@@ -91,25 +98,15 @@ def clocks(tx: Tx, table_no: int, key_bytes: bytes) -> list[tuple[bytes, Hlc]]:
 
 def newest_first(tx: Tx, table_no: int, key_bytes: bytes, up_to: Hlc) -> Iterator[tuple[Hlc, int]]:
     """Yield the clock and position of the `candidates` up to a clock, newest first, without reading the events."""
-    hashed = row_hash(table_no, key_bytes)
-
-    def of_range(range_no: int) -> Iterator[tuple[Hlc, int]]:
+    hashed, below = row_hash(table_no, key_bytes), (*map(to_sql, up_to), _ABOVE_POSITIONS)
+    while True:
         # Pages are read whole, because a cursor that the caller leaves open would pin the snapshot.
-        sql = (
-            "SELECT physical, logical, position FROM meshnode_log_rows WHERE range_no = ? AND row_hash = ?"
-            " AND (physical, logical, position) < (?, ?, ?) ORDER BY physical DESC, logical DESC, position DESC LIMIT ?"
-        )
-        below = (*map(to_sql, up_to), (range_no + 1) << RANGE_BITS)
-        while True:
-            page = tx.execute(sql, (range_no, hashed, *below, _PAGE)).fetchall()
-            yield from ((Hlc(from_sql(physical), from_sql(logical)), at) for physical, logical, at in page)
-            if len(page) < _PAGE:
-                return
-            below = page[-1]
-
-    has_row = "SELECT 1 FROM meshnode_log_rows WHERE range_no = no AND row_hash = ?"
-    ranges = tx.execute(f"{_RANGES} SELECT no FROM ranges WHERE EXISTS ({has_row})", (hashed,))  # noqa: S608
-    return merge(*(of_range(number) for (number,) in ranges.fetchall()), reverse=True)
+        page = tx.execute(_NEWEST, (hashed, *below, _PAGE)).fetchall()
+        for physical, logical, position in page:
+            yield Hlc(from_sql(physical), from_sql(logical)), position
+        if len(page) < _PAGE:
+            return
+        below = page[-1]
 
 
 def oldest(tx: Tx, table_no: int, key_bytes: bytes) -> int | None:

@@ -64,6 +64,16 @@ def pack(data: bytes) -> bytes:
     return _ESCAPE + data if data.startswith(_TAGS) else data
 
 
+def packed_key(stored: object) -> bytes | None:
+    """Return the encoded row key of an event that `pack` has cut, or None if only parsing can tell it."""
+    if not isinstance(stored, bytes) or len(stored) < _PREAMBLE_BYTES or stored[0] not in _OPERATIONS:
+        return None
+    key_at = _PREAMBLE_BYTES + stored[1]
+    part = stored[key_at : key_at + stored[2]]
+    # If a value or the table's name contains one of these strings, the part has more than the key.
+    return None if _ROW_KEY in part or _OPERATIONS[stored[0]] in part else part
+
+
 def pack_delta(data: bytes, key_bytes: bytes, source_position: int = 0, source: bytes = b"") -> bytes:
     """Return an event's stored form as a delta against the event at a log position, or else just compressed."""
     return _DELTA_HEAD.pack(_DELTA, source_position, len(key_bytes)) + key_bytes + deltas.encode(data, source)

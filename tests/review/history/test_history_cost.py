@@ -9,7 +9,7 @@ import pytest
 
 from meshnode import NotFoundError
 from meshnode.api.views.common import RowChange
-from meshnode.store.log import watermarks
+from meshnode.store.log import event_log, watermarks
 from meshnode.store.sqlite import row_hashes
 from meshnode.store.tables import queries
 
@@ -87,6 +87,28 @@ async def test_the_latest_change_costs_the_same_after_many(steps, devices, clock
             await a.put(T, KEY, {"n": n})
         costs.append(await steps(work))
     assert costs[1] < 1.2 * costs[0]
+
+
+async def test_the_rows_of_a_large_transaction_are_counted_without_parsing_their_events(devices, clock, monkeypatch):
+    (a,) = await start(devices, clock, "a")
+    clock.mark()
+    changes = [RowChange(key={"id": str(n)}, columns={"n": n}) for n in range(500)]
+    # One row is written again, by an event whose stored form does not tell its key.
+    await a.import_rows(T, [*changes, RowChange(key={"id": "499"}, columns={"title": "grow_key"})])
+    parsed, parse = [], event_log.parse
+    monkeypatch.setattr(event_log, "parse", lambda data: parsed.append(data) or parse(data))
+    assert (await a.activity(limit=1)).transactions[0].count == 500
+    assert len(parsed) < 50
+
+
+async def test_a_page_of_a_rows_history_takes_few_steps_in_each_range(steps, devices, clock, monkeypatch):
+    monkeypatch.setattr(row_hashes, "RANGE_BITS", 8)
+    (a,) = await start(devices, clock, "a")
+    costs = []
+    for size in SIZES:
+        await a.import_rows(T, [RowChange(key=KEY, columns={"title": "x", "n": n}) for n in range(size)])
+        costs.append(await steps(partial(a.history, T, KEY, limit=1)))
+    assert costs[1] - costs[0] < SIZES[1]
 
 
 @pytest.mark.parametrize("rival", ["edit", "delete"])

@@ -8,7 +8,16 @@ from support.records import MESH_ID, site_key
 
 from meshnode.model.event import author_event
 from meshnode.model.hlc import Hlc
-from meshnode.store.sqlite.stored_events import SIZE_SQL, id_prefix, pack, pack_delta, source_of, unpack, verified
+from meshnode.store.sqlite.stored_events import (
+    SIZE_SQL,
+    id_prefix,
+    pack,
+    pack_delta,
+    packed_key,
+    source_of,
+    unpack,
+    verified,
+)
 
 # Texts whose CBOR encoding contains the strings that `pack` cuts out.
 TRAPS = (
@@ -61,6 +70,7 @@ def test_events_keep_their_bytes_size_and_key():
             assert verified(db, stored, id_prefix(each.event_id)) == each.data
             assert db.execute(f"SELECT {SIZE_SQL} FROM (SELECT ? AS event)", (stored,)).fetchone() == (len(each.data),)
             assert each.key_bytes in stored  # `forget` searches for it
+            assert packed_key(stored) in (None, each.key_bytes)
     assert 300 < packed < 1200
 
 
