@@ -193,6 +193,7 @@ async def put_file_back(mesh: Mesh, device: Device, chance: Chance) -> None:
     """Replace the file with the application's backup, after the node has read it."""
     device = chance.pick([each for each in mesh.members if each.file_copy] or [device])
     if device.file_copy and await is_current(device):
+        mesh.log.has_had_accident = True
         await device.put_file_back()
         mesh.close_windows(device)
         mesh.did(device, "puts its file back")
@@ -213,6 +214,7 @@ async def release(mesh: Mesh, device: Device, _chance: Chance) -> None:
 
 
 async def _adopt_again(mesh: Mesh, device: Device) -> None:
+    mesh.log.has_had_accident = True
     await device.adopt()
     mesh.did(device, "adopts again")
 

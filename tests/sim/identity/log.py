@@ -57,6 +57,7 @@ class Log:
         self.copies = Counter[int]()  # of each row, the most that a file has shown at once
         self.inserts = Counter[int]()  # how often users have inserted each row
         self.has_arrived = False  # `wait` has just succeeded, so no write is in transit
+        self.has_had_accident = False  # since the last sync, so that rows may be doubled
         self._places = defaultdict[int, set[Place]](set)  # where files have shown each row
         self._deleted_copies = Counter[int]()  # of each row, those that users have deleted while another was left
         self._all_copies = Counter[int]()  # including those, and hidden ones
@@ -91,9 +92,14 @@ class Log:
         if isinstance(parent := write.cell.value, Parent):
             deletes = (each for each in self._by_cell[parent.tag, "tag"] if each.cell.value == DELETED)
             may_be_early = write.syncs == self.syncs and not self.has_arrived and len(self._places[parent.tag]) > 1
-            if may_be_early or parent.tag in self._forked or any(each.syncs >= write.syncs for each in deletes):
+            if may_be_early or self._may_hide(parent.tag, file) or any(each.syncs >= write.syncs for each in deletes):
                 readings.append(write.cell._replace(value=None))
         return readings
+
+    def _may_hide(self, tag: int, file: File) -> bool:
+        """Return whether a file may hide a copy of a row. One that an accident has made is known once it is listed."""
+        may_be_unlisted = self.has_had_accident and not self.has_arrived
+        return may_be_unlisted or tag in self._forked or self._all_copies[tag] > file.copies[tag]
 
     def has(self, cell: Cell) -> bool:
         return any(each.cell == cell for each in self._by_cell[cell.tag, cell.column])
@@ -173,13 +179,14 @@ class Log:
 
     def record_lost_disk(self, device: str, surviving: Collection[File]) -> None:
         self._destroyed.add(device)
+        self.has_had_accident = True
         for write in self.writes:
             if write.device in self._destroyed and write.syncs == self.syncs:
                 write.is_required &= any(write.cell in file.cells for file in surviving)
 
     def record_sync(self, devices: Iterable[str]) -> None:
         self.syncs += 1
-        self.has_arrived = False
+        self.has_arrived = self.has_had_accident = False
         for device in devices:
             self._synced[device] = self.syncs
         self._destroyed.clear()

@@ -244,9 +244,9 @@ class Mesh(Cluster):
         conflicts = [each for device in listed for each in listed[device]]
         self._trace_state(first, listed)
         self.stop_if_failed()
+        self.log.see(self.file(first), _hidden_rows(listed[first]))
         self.log.has_arrived = True
         file, offered = self.file(first), self.places.offered(conflicts)
-        self.log.see(file, _hidden_rows(listed[first]))
         self.judge(first, checks.nothing_is_lost, self.log, file, offered)
         self.judge(first, checks.nothing_returns, self.log, file, offered)
         if self.has("turns"):
