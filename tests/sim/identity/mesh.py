@@ -176,6 +176,9 @@ class Mesh(Cluster):
         subject = (conflict.table, conflict.key, conflict.column)
         rivals = [each for each in listed if each.column and (each.table, each.key, each.column) == subject]
         contested = self.places.offered([conflict, *rivals])
+        rejected = contested - chosen
+        if conflict.column and side.value is not None:  # `chosen` has a null only because a reference may dangle
+            rejected |= {each for each in chosen if each.value is None}
         self.log.record_possible_deletes(device.name, _deleted_rows(chosen))
         # After a write under a stale id, the sides are a parent's old and new id. Choosing it is a new write.
         if conflict.column and conflict.ours.value != conflict.theirs.value:
@@ -183,7 +186,7 @@ class Mesh(Cluster):
             self.log.record_possible_writes(device.name, (each for each in on_both if isinstance(each.value, Parent)))
         async with self._command(device, chosen, contested):
             await device.node.resolve_conflict(conflict.id, prefer=side.site)
-            self.log.reject(contested - chosen)
+            self.log.reject(rejected)
             self.did(device, "chooses", f"{side.name} in the {describe(conflict)}")
         if any(checks.choice_is_shown(self.log, chosen, *await self._shown_and_hidden(device))):
             await asyncio.sleep(LISTING_DELAY_S)
