@@ -79,13 +79,19 @@ def _searches(db: sqlite3.Connection, table: str) -> Iterator[Search]:
             sql = f"SELECT {_literal(name)}, min(value) FROM ({values}) HAVING min(value) = max(value)"  # noqa: S608
             yield Search(table, sql, is_named=True)
     if len(pair) == 2 and len(columns) <= SETTINGS_COLUMNS + has_settings:
-        name, value = map(_plain, pair)
-        rows = f"SELECT {name} AS name, {value} AS value FROM {source} NOT INDEXED"  # noqa: S608
-        likely = " OR ".join(f"name LIKE '%{each}%'" for each in _IN_ANY_NAME)
-        limit = SETTINGS_ROWS if has_settings else _OTHER_ROWS
-        where = f"typeof(name) = 'text' AND length(name) <= {_NAME_CHARS} AND ({likely})"
-        sql = f"SELECT name, substr(value, 1, {_NAME_CHARS}) FROM ({rows} LIMIT {limit}) WHERE {where}"  # noqa: S608
+        sql = _pairs_query(source, pair[0], pair[1], SETTINGS_ROWS if has_settings else _OTHER_ROWS)
         yield Search(table, sql, is_named=False)
+
+
+def _pairs_query(source: str, name_column: str, value_column: str, limit: int) -> str:
+    """Return a query for the likely names among a table's first rows, with their values. It reads no other value."""
+    name, value = _plain(name_column), _plain(value_column)
+    is_text = f"typeof({quote(name_column)}) = 'text'"
+    likely = " OR ".join(f"{name} LIKE '%{each}%'" for each in _IN_ANY_NAME)
+    is_likely = f"{is_text} AND length({name}) <= {_NAME_CHARS} AND ({likely})"
+    # A subquery with a limit computes its columns for each row, so the conditions must be inside it.
+    cells = f"iif({is_text}, {name}, NULL), iif({is_likely}, substr({value}, 1, {_NAME_CHARS}), NULL) AS start"
+    return f"SELECT * FROM (SELECT {cells} FROM {source} NOT INDEXED LIMIT {limit}) WHERE start NOT NULL"  # noqa: S608
 
 
 def length_of(table: str, query: str) -> Search:

@@ -1,10 +1,14 @@
 """A schema version in an ordinary table never makes another device skip or repeat a migration."""
 
+import sqlite3
+from contextlib import closing
 from typing import NamedTuple
 
 import pytest
 from support.working_copies import adopted, agreed, contested, devices, migrate, sync
 
+from meshnode.app_files.sqlite import version_settings
+from meshnode.model.schema_records import VersionSetting
 from meshnode.store.tables.adopted_files import Existing
 
 NOTES = "CREATE TABLE notes (id INTEGER PRIMARY KEY, price INTEGER)"
@@ -223,3 +227,15 @@ def test_a_number_that_rises_soon_after_adoption_does_not_wait_for_a_table_that_
     a.do(shape.write.format(2))
     sync(a, b, strict=False)
     assert b.query(shape.read) == [("2",)]
+
+
+def test_the_search_for_a_version_reads_no_large_value(tmp_path):
+    with closing(sqlite3.connect(tmp_path / "a.db")) as db:
+        db.create_collation("own", lambda one, other: (one > other) - (one < other))
+        db.executescript("""
+            CREATE TABLE photo (name COLLATE own, body COLLATE own);
+            INSERT INTO photo VALUES ('dawn', randomblob(9000)), (randomblob(9000), 1), ('db_version', 3)""")
+    with closing(sqlite3.connect(tmp_path / "a.db")) as db:
+        db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, 5000)  # reading a longer value raises
+        found = version_settings.read(db, version_settings.searches(db, "photo"))
+    assert found == (VersionSetting("photo", "db_version", (3,)),)
