@@ -20,7 +20,7 @@ class Files(Protocol):
         """Bring the store and the files up to date with each other. Return why a file is not, by path."""
 
     def begin_closing(self) -> None:
-        """Leave long checkouts for the next start. `flush` still signs the files' writes."""
+        """Leave long checkouts and a final bulk write for the next start. `flush` still signs other writes."""
 
     async def unfinished(self) -> dict[str, str]:
         """Return what `flush` would, from the work of the files' own tasks."""

@@ -13,7 +13,7 @@ The last write to a row is always read from the file. A missing boundary can the
 import sqlite3
 import zlib
 from collections.abc import Container, Iterable, Iterator, Mapping
-from itertools import islice, pairwise
+from itertools import chain, islice, pairwise
 from operator import length_hint
 from typing import Any, Final, NamedTuple
 
@@ -193,6 +193,14 @@ def split(db: sqlite3.Connection, tables: Tables, after: int, most: int) -> Iter
             yield Part(app_file.last_note(db, end), images, last_notes)
             images = {}
     yield Part(newest)
+
+
+def count_last_writes(db: sqlite3.Connection, after: int) -> int:
+    """Return how many of the notes that follow a note belong to the newest commit."""
+    newest = Part(app_file.last_note(db)).until
+    ranges = db.execute(f"SELECT after, last FROM {_BOUNDARIES}", (after,)).fetchall()  # noqa: S608
+    earlier_ends = [end for end in chain(*ranges) if end < newest]
+    return newest - max([after, *earlier_ends])
 
 
 def rows_of_separate_parts(

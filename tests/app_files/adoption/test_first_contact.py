@@ -169,7 +169,7 @@ def test_captured_writes_are_signed_if_the_file_is_restored_while_the_node_is_st
     backup = a.back_up()
     a.do(CHANGES)
     with monkeypatch.context() as patch:
-        patch.setattr(signing, "sign", lambda _workspace: signing.Signed(0, 0, more=True))
+        patch.setattr(signing, "sign", lambda *_arguments: signing.Signed(0, 0, more=True))
         a.copy.step()
     a.put_back(backup)
     a.restart()

@@ -178,7 +178,7 @@ def test_an_edit_between_matching_and_signing_does_not_fill_a_null(tmp_path, mon
     b.adopt(existing="copy")
     b.is_caught_up = True
     with monkeypatch.context() as patch:
-        patch.setattr(signing, "sign", lambda _workspace: signing.Signed(0, 0, more=True))
+        patch.setattr(signing, "sign", lambda *_arguments: signing.Signed(0, 0, more=True))
         while b.copy.session.is_matching:
             b.copy.step()
     b.do("UPDATE t SET name = 'edited'")

@@ -10,6 +10,8 @@ from support.nodes import PATIENCE_S
 from support.own_database import ENTRIES, held_back, insert, signed, sql, until
 
 from meshnode.admin.status import sending
+from meshnode.app_files.adoption.authoring import signing
+from meshnode.app_files.adoption.rounds import reading
 from meshnode.app_files.adoption.showing import checkout
 from meshnode.mesh.replication.network import Network
 from meshnode.testing import BlockingLocalMesh
@@ -19,6 +21,9 @@ pytestmark = pytest.mark.slow
 ROWS = 6000
 IMPORT = f"""WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {ROWS})
     INSERT INTO entries (memo) SELECT i FROM n"""
+UNSIGNED_ROWS = 1100  # more than a page of capture
+UNSIGNED_IMPORT = IMPORT.replace(str(ROWS), str(UNSIGNED_ROWS))
+STAGES = {"capture": (reading.FileReader, "_pages"), "signing": (signing._Signer, "next_page")}
 
 
 @pytest.fixture
@@ -99,6 +104,83 @@ def test_a_save_that_cannot_overtake_the_backlog_is_waited_for(pair):
     desk, _ = mesh
     start_transfer(mesh, here)
     sql(here, f"UPDATE entries SET memo = 'last' WHERE memo = '{ROWS - 500}'")
+    desk.close()
+    until(lambda: count(there, "memo = 'last'"))
+
+
+@pytest.fixture
+def low_bulk_limit(monkeypatch):
+    monkeypatch.setattr("meshnode.app_files.adoption.rounds.follower._BULK_WRITES", 1000)
+    monkeypatch.setattr(signing, "PAGE_ROWS", 256)
+
+
+def import_until(stage, db, monkeypatch, may_continue):
+    """Import rows, and return when the node has reached a stage of its work on them. It waits there."""
+    owner, name = STAGES[stage]
+    original, reached = getattr(owner, name), threading.Event()
+
+    def wait_then_call(*arguments):
+        if not reached.is_set():
+            reached.set()
+            until(may_continue)
+        return original(*arguments)
+
+    monkeypatch.setattr(owner, name, wait_then_call)
+    sql(db, UNSIGNED_IMPORT)
+    until(reached.is_set)
+
+
+def assert_import_resumes(mesh, follower, there):
+    desk, _ = mesh
+    assert follower.copy.signed < UNSIGNED_ROWS
+    mesh.restart(desk)
+    mesh.wait_synced()
+    assert count(there, "memo != 'first'") == UNSIGNED_ROWS
+    assert [node.conflicts() for node in mesh] == [[], []]
+
+
+@pytest.mark.parametrize("stage", STAGES)
+def test_an_unsigned_import_resumes_later(pair, low_bulk_limit, monkeypatch, stage):
+    mesh, here, there = pair
+    desk, _ = mesh
+    follower = here.connection_class.file.follower
+    import_until(stage, here, monkeypatch, lambda: follower.is_closing)
+    desk.close()
+    assert_import_resumes(mesh, follower, there)
+
+
+def test_signing_stops_without_a_connected_device_too(pair, low_bulk_limit, monkeypatch):
+    mesh, here, there = pair
+    desk, _ = mesh
+    follower = here.connection_class.file.follower
+    desk.set_online(False)
+    import_until("signing", here, monkeypatch, lambda: follower.host.is_cancelled)
+    desk.close()
+    assert_import_resumes(mesh, follower, there)
+
+
+def test_a_save_before_an_unsigned_import_arrives_now(pair, low_bulk_limit):
+    mesh, here, there = pair
+    desk, _ = mesh
+    follower = here.connection_class.file.follower
+    desk.run(lambda _node: follower.lock.acquire())
+    sql(here, insert("first"))
+    sql(here, UNSIGNED_IMPORT)
+    closer = threading.Thread(target=desk.close)
+    closer.start()
+    until(lambda: follower.is_closing)
+    follower.host._loop.call_soon_threadsafe(follower.lock.release)
+    closer.join()
+    until(lambda: count(there, "memo = 'first'"))
+    assert_import_resumes(mesh, follower, there)
+
+
+def test_a_save_after_an_unsigned_import_arrives_now(pair, low_bulk_limit, monkeypatch):
+    mesh, here, there = pair
+    desk, _ = mesh
+    follower = here.connection_class.file.follower
+    import_until("capture", here, monkeypatch, lambda: follower.is_closing)
+    sql(here, insert("last"))
     desk.close()
     until(lambda: count(there, "memo = 'last'"))
 

@@ -11,7 +11,7 @@ A change that cannot be decided yet moves to another queue (`Queue`), and nothin
 Events are dated when the application wrote, so that a node that was stopped does not win by signing late.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache
 from itertools import chain
@@ -53,8 +53,11 @@ class Signed(NamedTuple):
     span: Span | None = None  # that of a changeset of captured writes
 
 
-def sign(workspace: Workspace, not_before_ms: int = 0) -> Signed:
-    """Sign one page of found rows. If none is left, sign all captured writes, which must form one changeset."""
+def sign(workspace: Workspace, not_before_ms: int, check_stop: Callable[[], None]) -> Signed:
+    """Sign one page of found rows. If none is left, sign all captured writes, which must form one changeset.
+
+    `check_stop` is called between two pages, and may raise to roll the changeset back.
+    """
     signer, rows = _Signer(workspace), 0
     if signer.may_sign and workspace.has_queued(Queue.DEFERRED):
         starter_lists.reissue_as_writer(workspace)
@@ -71,6 +74,8 @@ def sign(workspace: Workspace, not_before_ms: int = 0) -> Signed:
     def dated_changes() -> Iterator[tuple[int, LocalChange]]:
         nonlocal rows
         for page in pages():
+            if rows:
+                check_stop()
             rows += len(page.rows)
             with signer.opened(page):
                 yield from signer.dated_changes(page, page.rows, not_before_ms)

@@ -99,7 +99,8 @@ def sign_page(session: Session, workspace: Workspace, *, is_commit: bool) -> Sig
         session.is_announced = False  # the published tables may be of that other version too
     clock = workspace.context.clock
     # History would list single writes to one table in one millisecond as one transaction.
-    signed = signing.sign(workspace, not_before_ms=clock.physical + 1) if is_commit else signing.sign(workspace)
+    not_before_ms = clock.physical + 1 if is_commit else 0
+    signed = signing.sign(workspace, not_before_ms, session.check_stop)
     if signed.events and not signed.more:
         session.signed.append((clock, workspace.context.env.wall_ms()))
         return signed._replace(span=(clock, workspace.context.clock))

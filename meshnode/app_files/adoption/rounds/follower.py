@@ -23,10 +23,12 @@ from meshnode.api.views.table_warnings import SyncWarning
 from meshnode.app_files.adoption.rounds import blob_writes
 from meshnode.app_files.adoption.rounds.readings import Readings
 from meshnode.app_files.adoption.rounds.working_copy import NOTES_KEPT, Step, WorkingCopy
+from meshnode.app_files.adoption.showing.checkout import StoppedError
 from meshnode.app_files.adoption.state import moved_ids
 from meshnode.app_files.adoption.state.left_behind import developer_warnings
 from meshnode.app_files.adoption.state.moved_ids import MovedIds
 from meshnode.app_files.adoption.state.session import FileChangedError
+from meshnode.app_files.sqlite import app_file, commits
 from meshnode.app_files.sqlite.access import Timing
 from meshnode.engine.core.context import Context
 from meshnode.errors import ClosedError, MeshError
@@ -54,6 +56,7 @@ _LINGER_S: Final = 0.5  # after a checkout, since changes come in bursts
 _BACKLOG_S: Final = 0.25  # how long a round waits for a peer that has just connected to finish sending
 _STREAM_COMMITS: Final = 4  # a round that signs this many has met a loop of commits
 _GATHER_S: Final = 0.2  # so the next one lets more gather, because a round costs as much as dozens of commits
+_BULK_WRITES: Final = 5_000  # a closing node does not sign a larger commit, unless a smaller one follows
 _SEARCH_REST_S: Final = 2.0  # the least time between two searches for blobs that were written in place
 _SEARCH_REST_FACTOR: Final = 50  # or this many times the last search's duration, so searches use 2% of a core at most
 _MAX_REST_S: Final = 0.1
@@ -161,7 +164,8 @@ class Follower:
         self._runtime = runtime
         self._shared = shared
         self.last_step = Step()
-        self.is_closing = False  # the node is, so rounds still sign writes, but leave long checkouts for the next start
+        self.is_closing = False  # the node is, so rounds still sign a last save, but leave long work for later
+        self._has_stopped_signing = False
         self._synced_version: tuple[int, ...] | None = None  # the store's version, if the last round left no work
         self._closed = False
         self._linger_until = 0.0
@@ -221,6 +225,7 @@ class Follower:
         """Run the round on the file's thread. After an exception, the next one begins as after a restart."""
         copy = self._new_copy() if self._must_restart else self.copy
         copy.is_stopping = lambda: self.is_closing or self.host.is_cancelled
+        copy.session.check_stop = self._check_stop
         copy.arrivals.is_running = self._runtime.running
         copy.arrivals.has_backlog = self._runtime.peers.is_receiving
         if self._shared.warned is not None and copy is self.copy:  # a file of `node.database`
@@ -245,6 +250,22 @@ class Follower:
         if not step.is_error:  # so it has loaded its options
             self.copy, self._must_restart = copy, False
         return step
+
+    def _check_stop(self) -> None:
+        """Raise StoppedError if the node is closing, and has no time or no reason to finish capturing and signing."""
+        if self._runtime.closed or (self.is_closing and (self.host.is_cancelled or self._ends_with_bulk_write())):
+            self._has_stopped_signing = True
+            raise StoppedError
+
+    def _ends_with_bulk_write(self) -> bool:
+        """Return whether the file's newest commit is known to be too large to send before closing."""
+        session = self.copy.session
+        if not session.has_boundaries:
+            return False
+        # The round's snapshot may lack a last save. This may run on the store's writer, so it waits for no lock.
+        with suppress(MeshError), app_file.open_file(self.path, busy_s=0) as db, app_file.transaction(db):
+            return commits.count_last_writes(db, session.state.captured_to) > _BULK_WRITES
+        return False
 
     def _new_copy(self) -> WorkingCopy:
         return WorkingCopy(self.copy.session.file_no, self.path, self.host)
@@ -334,7 +355,7 @@ class Follower:
 
     async def _run_rounds(self, deadline: float, *, thorough: bool) -> Step:
         while (step := await self.step(thorough=thorough)).more and time.monotonic() < deadline:
-            if self.is_closing and self.copy.has_signed_writes:
+            if self.is_closing and (self.copy.has_signed_writes or self._has_stopped_signing):
                 break
         return step
 

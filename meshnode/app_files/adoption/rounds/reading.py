@@ -488,6 +488,7 @@ class FileReader:
             page.append(row)
             self.size += _size(row)
             if len(page) == PAGE_ROWS or self.size - start > PAGE_BYTES:
+                self._session.check_stop()
                 yield page
                 self._session.host.progress("reading", len(page), None)
                 page, start = [], self.size

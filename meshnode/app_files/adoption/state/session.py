@@ -103,6 +103,7 @@ class Session:
         self.now_ms = 0
         self.has_deferred = False  # some captured rows wait for the right to write, data in transit or another try
         self.writes_paused: Callable[[], bool] = lambda: False  # asks the node, once a store job has run
+        self.check_stop: Callable[[], None] = lambda: None  # raises if long capture or signing must give up
         self.may_have_checkout = True  # the store has rows for the file, or conflicts that it has not examined
         self.has_forgotten = False  # the store has a forgotten row, in any table
         self.schema_version = -1
