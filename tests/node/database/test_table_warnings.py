@@ -92,7 +92,8 @@ def test_each_doubtful_table_is_reported_at_every_start_until_it_is_declared(tmp
         assert status.state == "needs attention"
         assert [each.data["table"] for each in status.problems] == ["cues", "log"]  # but not the virtual table
         texts = [each.text for each in status.warnings]
-        assert [str(each.message) for each in first] == [str(each.message) for each in second] == texts
+        for caught in first, second:  # the garbage of an earlier test may add a ResourceWarning
+            assert [str(each.message) for each in caught if each.category is SyncWarning] == texts
         assert "meshnode" not in str(texts)
 
         node.database(file, local=["tags", "cues", "search", "log"], synced=["visits", "_my_migrations"])
