@@ -42,7 +42,7 @@ def tokenize(sql: str) -> list[Token]:
 
 def has_keyword(sql: str, keyword: str) -> bool:
     """Return whether a word occurs outside strings, comments and quoted names."""
-    return any(token.word == keyword for token in tokenize(sql))
+    return keyword in sql.upper() and any(each[0].isascii() and each[0].upper() == keyword for each in scan(sql))
 
 
 def unquoted(text: str) -> str:

@@ -8,8 +8,10 @@ import sys
 
 import pytest
 from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, pair_of_homes
+from support.own_database import sql
 
 from meshnode import Node, StoreError, TransportError
+from meshnode.app_files.sqlite import sql_text
 from meshnode.mesh.replication.network import Network
 
 pytestmark = pytest.mark.slow
@@ -75,6 +77,21 @@ async def test_a_failure_is_reported_and_the_node_can_go_online_later(tmp_path, 
         await node.set_online(True)
         status = await node.status()
         assert (status.online, status.port, status.network_problem) == (True, port, "")
+
+
+async def test_opening_a_file_does_not_parse_its_capture_triggers(tmp_path, monkeypatch):
+    async with Node.open(tmp_path / "n", **settings(free_port())) as node:
+        db = await node.database(tmp_path / "app.db")
+        async with db.migration():
+            sql(db, "CREATE TABLE authors (id INTEGER PRIMARY KEY, name TEXT)")
+            sql(db, "CREATE TABLE books (id INTEGER PRIMARY KEY, title TEXT)")
+    parsed, tokenize = [], sql_text.tokenize
+    monkeypatch.setattr(sql_text, "tokenize", lambda text: parsed.append(text) or tokenize(text))
+    sql_text.split_trigger.cache_clear()
+    async with Node.open(tmp_path / "n", **settings(free_port())) as node:
+        await node.database(tmp_path / "app.db")
+    assert parsed
+    assert [text for text in parsed if "meshnode_notes" in text] == []
 
 
 def run(code, *arguments, exit_code=0):

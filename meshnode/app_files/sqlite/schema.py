@@ -80,13 +80,13 @@ def unreadable_tables(db: sqlite3.Connection) -> dict[str, str]:
 
 def unfilled_virtual_tables(db: sqlite3.Connection) -> list[str]:
     """List the virtual tables that store rows, and that no trigger fills."""
-    triggers = sql_text.triggers(db)
-    filled = {table for each in triggers if sql_tokens.has_keyword(each.header, "INSERT") for table, _ in each.steps}
     # One that stores rows has ordinary tables that are named after it.
     storing = db.execute(
         "SELECT DISTINCT v.name FROM main.sqlite_master AS v, main.sqlite_master AS part WHERE v.type = 'table'"
         " AND v.rootpage = 0 AND part.type = 'table' AND part.rootpage AND instr(part.name, v.name || '_') = 1"
-    )
+    ).fetchall()
+    triggers = sql_text.triggers(db) if storing else []
+    filled = {table for each in triggers if sql_tokens.has_keyword(each.header, "INSERT") for table, _ in each.steps}
     return [name for (name,) in storing if isinstance(name, str) and fold_case(name) not in filled]
 
 

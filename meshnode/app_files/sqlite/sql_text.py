@@ -12,7 +12,7 @@ from functools import lru_cache
 from itertools import takewhile
 from typing import Final, NamedTuple
 
-from meshnode.model.sql_tokens import Token, closing_index, scan, split_tokens, text_of, tokenize, unquoted
+from meshnode.model.sql_tokens import Token, closing_index, has_keyword, scan, split_tokens, text_of, tokenize, unquoted
 from meshnode.store.sqlite.database import Queryable
 from meshnode.util import own_connections
 
@@ -62,12 +62,12 @@ def split_script(script: str) -> Iterator[str]:
 
 
 def strings_in(sql: str) -> list[str]:
-    return [unquoted(sql[token.start : token.end]) for token in tokenize(sql) if token.word[0] == "'"]
+    return [unquoted(token[0]) for token in scan(sql) if token[0].startswith("'")]
 
 
 def expression_names(create_table: str, keyword: str) -> list[set[str]]:
     """Return the folded words in the parentheses after each `keyword`, which is CHECK or AS."""
-    tokens = tokenize(create_table)
+    tokens = tokenize(create_table) if has_keyword(create_table, keyword) else []
     starts = [at + 1 for at, token in enumerate(tokens[:-1]) if token.word == keyword and tokens[at + 1].word == "("]
     return [{token.name for token in tokens[start : closing_index(tokens, start)]} for start in starts]
 
@@ -140,6 +140,7 @@ def split_trigger(create_trigger: str) -> Trigger:
     return Trigger(text_of(create_trigger, tokens[2 : begin + 1]), table, tokens[3].word == "AFTER", steps)
 
 
+@lru_cache(maxsize=_CACHED)
 def updated_columns(create_trigger: str) -> list[str]:
     """Return the names in a trigger's UPDATE OF clause, with their case."""
     tokens = tokenize(create_trigger)

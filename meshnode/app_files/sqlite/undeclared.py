@@ -31,6 +31,7 @@ from meshnode.app_files.sqlite.tables import as_integer
 from meshnode.model.collations import fold_case
 from meshnode.model.formatting import quoted
 from meshnode.model.profiles import Profile
+from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.affinity import Affinity, affinity_of
 from meshnode.store.tables.definition import quote
 
@@ -276,7 +277,9 @@ class Suspects:
         sql = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE type IN ('trigger', 'view') ORDER BY 1, 2"
         for kind, name, own_table, text in self._db.execute(sql).fetchall():
             is_readable = all(isinstance(each, str) for each in (name, own_table, text))
-            for pair in sql_text.equated_columns(text, fold_case(own_table), columns) if is_readable else ():
+            if is_capture_trigger(name) or not is_readable:
+                continue
+            for pair in sql_text.equated_columns(text, fold_case(own_table), columns):
                 # Either side of `=` can be the key. If both are keys, neither is known to be the parent.
                 for child, parent in (pair, pair[::-1]):
                     if parent in keys and child not in keys:
