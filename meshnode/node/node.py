@@ -372,7 +372,7 @@ class Node(LocalNode):
             app=app_name(self.home.path),
             may_dial=self._options.may_dial,
         )
-        self._services.build_everyday()
+        self._services.preload()
         await self._start(online=config.enabled)
 
     async def _open_storage(self, key: SiteKey) -> None:

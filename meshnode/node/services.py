@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
 
-from meshnode.api.interface import OPERATIONS, Operations
+from meshnode.api.interface import Operations
 from meshnode.api.operation import Operation
 from meshnode.app_files.adoption.shown_changes import ShownChanges
 from meshnode.home.network_settings import SOFTWARE
@@ -54,11 +54,8 @@ if TYPE_CHECKING:
     from meshnode.tables.typed.queries import TableQueries
     from meshnode.tables.typed.service import TableService
 
-OCCASIONAL: Final = frozenset(
-    {"adoption", "bundles", "conflicts", "doctor", "files", "history_queries", "integrity", "joining", "reverts"}
-    | {"table_export", "table_import", "whole_files"}
-)
-"""The large services that most runs of a node never use."""
+PRELOADED: Final = frozenset({"conflict_queries", "log", "pairing", "status"})
+"""The services that background tasks and subscriptions use, and so must not have to import."""
 
 
 class Services:
@@ -81,11 +78,9 @@ class Services:
         """Return the service method that implements an operation."""
         return getattr(getattr(self, operation.service), operation.name)
 
-    def build_everyday(self) -> None:
-        """Build all but the occasional services, so that background tasks and subscriptions need not import them."""
-        for operation in OPERATIONS:
-            if operation.service not in OCCASIONAL:
-                self.handler(operation)
+    def preload(self) -> None:
+        for service in sorted(PRELOADED):
+            getattr(self, service)
 
     async def start_adoption(self) -> None:
         """Start the services of the files that are adopted."""

@@ -31,6 +31,10 @@ REST = {
     "meshnode.admin.status.discovery_report",
 }
 DASHBOARD = {"jinja2", "markupsafe", "meshnode.control.web", "webbrowser"}
+OCCASIONAL = [
+    *("adoption", "attachments", "bundles", "conflicts", "doctor", "files", "history_queries", "integrity", "joining"),
+    *("reconcile", "retention", "reverts", "table_export", "table_import", "waiting", "whole_files"),
+]
 
 
 def loaded_by(code: str) -> set[str]:
@@ -75,7 +79,6 @@ def test_node_imports_occasional_services_on_first_use(tmp_path: Path) -> None:
     loaded_by(f"""
 import asyncio, sys
 from meshnode import Node
-from meshnode.node.services import OCCASIONAL
 
 async def main():
     async with Node.open({str(tmp_path / "n")!r}, listen="127.0.0.1", port={free_port()}, mdns_enabled=False) as node:
@@ -83,6 +86,6 @@ async def main():
         await node.put("notes", dict(id="a"), dict(title="x"))
         await node.status()
         loaded = set(sys.modules)
-        assert not loaded & set(type(getattr(node._services, service)).__module__ for service in OCCASIONAL)
+        assert not loaded & set(type(getattr(node._services, service)).__module__ for service in {OCCASIONAL})
 
 asyncio.run(main())""")

@@ -9,16 +9,17 @@ from meshnode.merge.differences import Budget, Hunk, UnmergeableError, hunks
 
 # Thai, Lao, Myanmar, Khmer, Japanese and Chinese have no spaces between words, so each character counts as one.
 _UNSPACED: Final = "\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff\u3001-\u30ff\u3400-\u9fff\uff01\uff0c\uff1a\uff1b\uff1f"
-_CHARACTER: Final = re.compile(f"[{_UNSPACED}]")
+# These are compiled on first use, because their wide ranges would slow down every start.
+_CHARACTER: Final = f"[{_UNSPACED}]"
 # Punctuation stays with its word, so that 1.50 or a URL is never mixed.
-_WORD: Final = re.compile(rf"[^\s{_UNSPACED}]+|.", re.DOTALL)
-_LETTERS: Final = re.compile(rf"[^\W{_UNSPACED}]+|\w")
+_WORD: Final = rf"(?s)[^\s{_UNSPACED}]+|."
+_LETTERS: Final = rf"[^\W{_UNSPACED}]+|\w"
 
 
 def merge_words(ancestor: str, edit: str, winner: str, budget: Budget) -> str:
     """Apply both sides' changes to a line. Raises UnmergeableError if they differ where they overlap or touch."""
     budget.spend(len(ancestor) + len(edit) + len(winner))
-    old, *sides = map(_WORD.findall, (ancestor, edit, winner))
+    old, *sides = map(re.compile(_WORD).findall, (ancestor, edit, winner))
     edited, winning = ([_widened(old, hunk) for hunk in hunks(old, side, budget)] for side in sides)
     budget.spend(len(edited) * len(winning))
     for side in edited, winning:
@@ -49,7 +50,7 @@ def _is_padding(old: list[str], hunk: Hunk) -> bool:
 
 def _widened(old: list[str], hunk: Hunk) -> Hunk:
     """Extend a change among unspaced characters, whose neighbors may belong to the same word or number."""
-    is_unspaced = any(map(_CHARACTER.match, old[max(hunk.low - 1, 0) : hunk.high + 1]))
+    is_unspaced = any(map(re.compile(_CHARACTER).match, old[max(hunk.low - 1, 0) : hunk.high + 1]))
     return hunk._replace(low=max(hunk.low - 1, 0), high=hunk.high + 1) if is_unspaced else hunk
 
 
@@ -59,7 +60,8 @@ def _count_letters(text: str) -> int:
 
 def letters_by_word(text: str) -> Counter[str]:
     """Return how many of a text's letters each word accounts for."""
-    return Counter({word: len(word) * count for word, count in Counter(_LETTERS.findall(text.casefold())).items()})
+    words = Counter(re.findall(_LETTERS, text.casefold()))
+    return Counter({word: len(word) * count for word, count in words.items()})
 
 
 def check_copies(*versions: Sequence[str]) -> None:
