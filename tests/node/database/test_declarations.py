@@ -102,7 +102,8 @@ def test_an_existing_file_opens_although_a_parent_table_cannot_sync(desk):
 def test_misspelled_names_are_reported_after_the_migration(desk):
     with pytest.warns(SyncWarning) as caught:
         start(desk, CARDS, SETTINGS, local=["setings", "cards.isopen", "cache"], merge={"cards.title": "text"})
-    assert [str(each.message).rpartition("did you mean ")[2] for each in caught] == ["'is_open'?", "'settings'?"]
+    texts = [str(each.message) for each in caught if each.category is SyncWarning]
+    assert [text.rpartition("did you mean ")[2] for text in texts] == ["'is_open'?", "'settings'?"]
 
 
 def test_a_profile_may_name_the_column_that_the_migration_adds(mesh, desk, tmp_path):

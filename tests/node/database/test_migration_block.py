@@ -176,7 +176,7 @@ def test_only_new_broken_references_are_reported_and_only_once(desk, here):
     sql(here, "PRAGMA foreign_keys = OFF", "INSERT INTO legs (entry) VALUES (99)")
     with pytest.warns(SyncWarning, match="left 2 rows of 'legs' without a parent in 'entries'") as caught:
         migrate(here, 2, "DELETE FROM entries")
-    assert caught[0].filename == __file__
+    assert caught.pop(SyncWarning).filename == __file__
     migrate(here, 3, CONVERT)
     assert "dangling-references" in [each.kind for each in desk.notices()]
 

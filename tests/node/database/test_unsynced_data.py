@@ -52,7 +52,7 @@ def test_a_row_is_reported_everywhere_until_it_is_corrected(code, tmp_path, monk
         signed(db)
         brief = sync_status(node)
         (text,) = [each.text for each in brief.warnings]
-        assert [str(each.message) for each in (*first, *second)] == [text, text]
+        assert [str(each.message) for each in (*first, *second) if each.category is SyncWarning] == [text, text]
         assert named in text
         assert "'stock' in a.db" in text
         assert brief.state == "needs attention"
