@@ -145,9 +145,10 @@ def test_a_hidden_row_is_equal_on_devices_of_which_one_has_proof_of_a_rename():
     assert play(history, schema=schema).findings == []
 
 
-def test_a_child_does_not_join_the_row_that_replaces_a_tables_only_one_after_a_migration():
+@pytest.mark.parametrize("rows", [1, 2])
+def test_a_child_does_not_join_the_row_that_replaces_all_of_a_tables_after_a_migration(rows):
     async def history(mesh):
-        a, b = await apart(mesh, LIST.format(1, 101, "Rent"))
+        a, b = await apart(mesh, *(LIST.format(1 + each, 111 + each, "Rent") for each in range(rows)))
         await mesh.execute(a, "INSERT INTO items (tag, list) VALUES (201, 1)")
         await b.stop()
         await actions.migrate(mesh, b, None)

@@ -127,8 +127,8 @@ class FileReader:
                     computed=migration.computed,
                 )
             elif migration.changes_version:
-                emptied = {table.no for table in session.tables if self._was_emptied(table)}
-                self._migrated = VersionChanged(migration.version_id, migration.is_watched, Seeds(), emptied=emptied)
+                refilled = {table.no for table in session.tables if self._was_refilled(table)}
+                self._migrated = VersionChanged(migration.version_id, migration.is_watched, Seeds(), refilled=refilled)
         starters = self._expect_starter_rows(migration) if migration and session.options.own else None
         extended = _only_extended(session, db) if scans else []
         for table in extended:
@@ -183,11 +183,14 @@ class FileReader:
             session.host.progress("signing", 0, rows)
         return True
 
-    def _was_emptied(self, table: BoundTable) -> bool:
-        """Return whether the part has at some point deleted all of a table's rows, and those were several."""
+    def _was_refilled(self, table: BoundTable) -> bool:
+        """Return whether the part has at some point deleted all of a table's several rows, and inserted as many."""
         session = self._session
         deleted = app_file.most_rows_removed(self._db, table.app, session.state.captured_to, self._part.until)
-        return deleted > 1 and deleted >= session.run(lambda workspace: file_rows.count_shown(workspace.tx, table.no))
+        if deleted < 2:
+            return False
+        before = session.run(lambda workspace: file_rows.count_shown(workspace.tx, table.no))
+        return min(deleted, app_file.count_rows(self._db, table.app)) >= before
 
     def _expect_starter_rows(self, migration: Migration) -> StarterCapture:
         session, data = self._session, migration.users_data
