@@ -194,7 +194,11 @@ async def put_file_back(mesh: Mesh, device: Device, chance: Chance) -> None:
     device = chance.pick([each for each in mesh.members if each.file_copy] or [device])
     if device.file_copy and await is_current(device):
         mesh.log.has_had_accident = True
+        before = mesh.file(device)
         await device.put_file_back()
+        # A node that was stopped between a row's insert and its delete knows of neither.
+        known = set(before.copies).union(*(mesh.ever_shown[each] for each in mesh.devices if each is not device))
+        mesh.log.record_possible_writes(device.name, (x for x in mesh.file(device).cells if x.tag not in known))
         mesh.close_windows(device)
         mesh.did(device, "puts its file back")
 

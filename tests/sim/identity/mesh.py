@@ -37,6 +37,7 @@ class Mesh(Cluster):
         self.plain = Counter[Cell]()  # what one file would hold if it had had every transaction in turn
         self.sole_listers: set[Device] = set()  # at the last sync, each listed a conflict that another did not
         self.may_lack_proof: set[Device] = set()  # of a rename: each has lost its triggers or its store at some time
+        self.ever_shown = defaultdict[Device, set[int]](set)  # the tags that each device's file has had
         self.migrated_to = 0  # the latest version that a file has had, even if it was put back since
         self._judged: set[str] = set()  # the conflicts that have been counted
         sandbox.on_written = self._on_written
@@ -116,6 +117,7 @@ class Mesh(Cluster):
         """Take note of what a file shows. This happens after every commit of a node."""
         self.places.see_file(file)
         self.log.see(file)
+        self.ever_shown[device].update(file.copies)
         if device in self.may_lack_proof:  # then the column is new, and empty until the row's author has migrated too
             self.log.record_possible_writes(device.name, [x for x in file.renamed_nulls() if not self.log.has(x)])
         self.judge(device, checks.values_were_written, self.log, file)
@@ -176,9 +178,6 @@ class Mesh(Cluster):
         subject = (conflict.table, conflict.key, conflict.column)
         rivals = [each for each in listed if each.column and (each.table, each.key, each.column) == subject]
         contested = self.places.offered([conflict, *rivals])
-        rejected = contested - chosen
-        if conflict.column and side.value is not None:  # `chosen` has a null only because a reference may dangle
-            rejected |= {each for each in chosen if each.value is None}
         self.log.record_possible_deletes(device.name, _deleted_rows(chosen))
         # After a write under a stale id, the sides are a parent's old and new id. Choosing it is a new write.
         if conflict.column and conflict.ours.value != conflict.theirs.value:
@@ -186,8 +185,10 @@ class Mesh(Cluster):
             self.log.record_possible_writes(device.name, (each for each in on_both if isinstance(each.value, Parent)))
         async with self._command(device, chosen, contested):
             await device.node.resolve_conflict(conflict.id, prefer=side.site)
-            self.log.reject(rejected)
+            self.log.reject(contested - chosen)
             self.did(device, "chooses", f"{side.name} in the {describe(conflict)}")
+        if conflict.column and len(chosen) > 1:  # only the file tells which parent a chosen id has meant, if any
+            self.log.reject(chosen - self.file(device).cells.keys())
         if any(checks.choice_is_shown(self.log, chosen, *await self._shown_and_hidden(device))):
             await asyncio.sleep(LISTING_DELAY_S)
         self.judge(device, checks.choice_is_shown, self.log, chosen, *await self._shown_and_hidden(device))
@@ -200,13 +201,18 @@ class Mesh(Cluster):
 
     async def undo(self, device: Device, transaction: TransactionView) -> None:
         """Undo a transaction. The device must be isolated."""
-        await self.conflicts(device)  # for the places of hidden rows
+        hiding = [each for each in await self.conflicts(device) if each.kind in HIDING]
         tags = self.places.tags_at(place_of(row.table, row.key) for row in transaction.rows)
-        hidden = tags - self.file(device).copies.keys()
+        file = self.file(device)
+        hidden = tags - file.copies.keys()
+        hidden_copies = {each for each in self.places.offered(hiding) if each.tag in tags and not file.shows(each)}
         self.log.record_possible_deletes(device.name, tags)
         async with self._command(device):
-            await device.node.revert(transaction=transaction.id)
+            report = await device.node.revert(transaction=transaction.id)
             self.log.reject_rows(hidden)  # no file shows what the undo has done to them
+            self.log.reject(hidden_copies)
+            if report.skipped and report.restored:  # half of a key change is undone, and the old key may be taken
+                self.log.see(file, tags & file.copies.keys())
             self.did(device, "undoes", f"{transaction.name}'s {[(x.action, x.table, x.key) for x in transaction.rows]}")
 
     @asynccontextmanager

@@ -231,6 +231,8 @@ class Transaction:
         values = {self._name(table, column): value for column, value in row.items() if value is not None}
         marks = ", ".join("?" * len(values))
         cursor = self._execute(f"{command} INTO {table} ({', '.join(values)}) VALUES ({marks})", *values.values())
+        if table not in NUMBERED and self.intent.deleted.get(place_of(table, row)) == row["tag"]:
+            self.intent.rewritten.add(row["tag"])
         if table in NUMBERED:
             self.intent.opened.append((Place(table, (cursor.lastrowid,)), row["tag"]))
 
