@@ -148,7 +148,7 @@ class Cluster(ABC):
                         return f"wait on {device.name} timed out: {result.reason} {result.behind}"
                     await self._answer_questions()
                     if self.now_ms >= end_ms - 1000 * (timeout_s - STALLED_S):
-                        await self._help_stalled(device, result.reason)
+                        await self._help_stalled(device, f"{result.reason} {result.behind}")
                         await asyncio.sleep(1)  # `wait` returns at once if it has found rows that differ
                 # A peer can hear from a device that this one cannot reach, just after it has confirmed its rows.
                 may_be_outdated = result.unreached and any(self.rows(each) != rows for each, rows in others)
