@@ -29,6 +29,7 @@ from meshnode.review.history.revert_scope import FIRST_ROW, Orphans, RevertReque
 from meshnode.review.history.transactions import in_span
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.blobs import waiting_rows
+from meshnode.store.log import key_marks
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import pending_rows, queries, row_states
@@ -151,7 +152,7 @@ def _write_batch(
     Each item of `batch` has the steps for one key, which are all written or all skipped. An event that waits for a
     large value also counts as a change.
     """
-    rows, changes, waiting = [], [], cache(partial(waiting_rows.keys, tx))
+    rows, written, waiting = [], list[RevertStep](), cache(partial(waiting_rows.keys, tx))
     tables = cache(partial(_Table.named, context, tx))
     states = _states(tx, chain(*batch))
     for steps in batch:
@@ -162,9 +163,11 @@ def _write_batch(
             for step in steps
         ):
             rows += [step.view for step in steps]
-            changes += [change for step in steps for change in _changes(context, tx, tables(step.view.table), step)]
+            written += steps
         else:
             rows.append(steps[0].skipped(CHANGED_SINCE).view)
+    changes = [change for step in written for change in _changes(context, tx, tables(step.view.table), step)]
+    changes += _key_change_marks(context, tx, written)
     if changes:
         # `RevertScope` has checked that the triggers' writes are reverted too, but one may have been skipped since.
         has_skipped = any(each.action == "skip" for each in rows)
@@ -209,6 +212,21 @@ def _changes(context: Context, tx: Tx, table: _Table, step: RevertStep) -> Itera
     # A restore may need a new delete first, or it would look like an offline edit that missed the old one.
     start = insert_over(context, destination, step.state, first) if step.view.action == "restore" else [first]
     yield from (replace(each, view=view) for each in (*start, *rest))
+
+
+def _key_change_marks(context: Context, tx: Tx, steps: Sequence[RevertStep]) -> Iterator[LocalChange]:
+    """Mark each row that gets its former key back (protocol §4.7), so that a concurrent delete of it is a conflict."""
+    deleted = {(step.table_no, step.key_bytes): step for step in steps if step.cells is None}
+    for step in steps if deleted else ():
+        if step.view.action != "restore" or step.state.tombstone is None:
+            continue
+        entry = context.tables.numbered(tx, step.table_no)
+        table = entry.schema, entry.name
+        move = key_marks.read(tx, context.sites, table, step.key_bytes, step.state.tombstone)
+        if move.is_marked and (moved := deleted.get((step.table_no, move.written or b""))):
+            view = View(AllExcept(moved.unlisted))
+            delete = LocalChange(*table, queries.key_of(moved.key_bytes), None, missing_ok=True, view=view)
+            yield from (delete, LocalChange(*table, queries.key_of(step.key_bytes), {}, view=View()), delete)
 
 
 def _count_hidden_rows(tx: Tx) -> int:

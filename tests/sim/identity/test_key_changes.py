@@ -6,7 +6,7 @@ import pytest
 
 from sim.apps.disruptions import send_bundle
 from sim.identity import actions
-from sim.identity.histories import apart
+from sim.identity.histories import apart, paired
 from sim.identity.run import play
 from sim.identity.schema import Schema
 
@@ -225,3 +225,19 @@ def test_two_new_keys_of_a_row_with_a_unique_value_are_a_conflict(chosen):
         assert "duplicate" not in [each.kind for each in await b.node.conflicts()]
 
     assert play(history, schema=Schema(unique=("labels",))).findings == []
+
+
+def test_a_delete_conflicts_with_an_undo_of_the_rows_key_change():
+    async def history(mesh):
+        a, b = await paired(mesh, "INSERT INTO lists (id, tag, title) VALUES (1, 101, 'Rent')")
+        await asyncio.sleep(3)
+        await mesh.execute(a, "UPDATE lists SET id = 9")
+        await actions.sync(mesh, a)
+        async with a.isolated():
+            await mesh.undo(a, (await a.node.activity()).transactions[0])
+            await mesh.execute(b, "DELETE FROM lists")
+            await b.flush()
+        await actions.sync(mesh, a)
+        assert [each.key for each in await b.node.conflicts()] == [{"id": 1}]
+
+    assert play(history).findings == []
