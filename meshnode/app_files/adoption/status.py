@@ -141,6 +141,8 @@ def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
     def count(rows: str) -> int:
         return int(tx.execute(f"SELECT count(*) FROM ({rows} LIMIT {MAX_COUNTED})", (file.no,)).fetchone()[0])  # noqa: S608
 
+    queued = count(f"SELECT DISTINCT table_no, key FROM meshnode_pending WHERE {OF_FILE}")  # noqa: S608
+    being_written = count(f"SELECT 1 FROM meshnode_undo WHERE {OF_FILE}")  # noqa: S608
     versions = version_differences(tx, file)
     return AdoptedFileView(
         database=str(home / file.path),
@@ -149,7 +151,7 @@ def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
         local=file.state.local,
         # WAITING rows cannot be signed until the file is migrated.
         unsigned=count(f"SELECT 1 FROM meshnode_unsigned WHERE file_no = ? AND queue <> {Queue.WAITING}"),  # noqa: S608
-        pending=count(f"SELECT DISTINCT table_no, key FROM meshnode_pending WHERE {OF_FILE}"),  # noqa: S608
+        pending=min(queued + being_written, MAX_COUNTED),
         problem=file.state.problem,
         cause=file.state.cause,
         versions=list(versions),
