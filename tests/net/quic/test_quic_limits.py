@@ -225,7 +225,7 @@ async def test_packets_that_are_never_acknowledged_are_bounded() -> None:
             peer.transmit()
             # Force one reply per packet. Pings that arrive together share a reply, so fewer packets are retained.
             await peer.until(lambda number=number: answered(peer) > number)
-        pings = [packet for packet in space.sent_packets.values() if packet.is_ack_eliciting]
+        pings = [packet for packet in space.sent_packets if packet.is_ack_eliciting]
         assert len(space.sent_packets) - len(pings) <= 512
         assert sum(packet.sent_bytes for packet in pings) <= quic._loss.congestion_window + limits.DATAGRAM_BYTES
 
