@@ -49,6 +49,7 @@ LIVE_BACKLOG = 512  # backlog, in log positions, at which new local events skip 
 LIVE_FRAMES = 2  # window frames reserved for live events, so that neither they nor the backlog starve
 LIVE_EVENTS = 32  # events per live frame; limits a write flood's share of a full window
 LIVE_WAITING = 128  # queued live events; beyond this, the older ones join the backlog
+BULK_ROWS = 5_000  # a closing node leaves a larger commit or backlog for its next start
 CATCH_UP_BACKLOG = 1024  # events of backlog above which current state may go first (protocol §25)
 WAITING_EVENTS = 100_000  # events that wait for the rest of their changesets; beyond that, they are merged as they are
 CATCH_UP_ADOPTED_ROWS = 100_000  # more are sent in order, because an adopted file takes the state in one transaction

@@ -9,6 +9,7 @@ from typing import Final
 from meshnode.api.views.common import PeerView, WaitResult
 from meshnode.errors import MeshError
 from meshnode.home.config import Config
+from meshnode.limits import BULK_ROWS
 from meshnode.mesh.replication.mesh import Mesh
 from meshnode.mesh.replication.peer_status import MeshSnapshot, peer_views
 from meshnode.model.formatting import first_names
@@ -21,7 +22,6 @@ from meshnode.util.log_events import LogEvent, log_event
 from meshnode.wire.stream_state import PATH
 
 LAST_SAVE_S: Final = 4.0  # the longest that sending may delay a stop
-BULK_EVENTS: Final = 5_000  # a longer backlog resumes at the next start
 _CAPTURE_S: Final = 2.5  # the part of it for reading the files
 _VERSION_S: Final = 20.0  # in addition, for copying large whole files; a service manager waits for 30 seconds
 
@@ -70,7 +70,7 @@ async def _has_sent_last_save(mesh: Mesh) -> bool:
         site = bytes.fromhex(peer.site)
         if site not in acked_live or peer.stuck:
             return True
-        if peer.behind <= BULK_EVENTS:
+        if peer.behind <= BULK_ROWS:
             return not (_lacks_changes(peer) or peer.in_flight)
         return _newest_unacked(snapshot, site) <= acked_live[site]
 

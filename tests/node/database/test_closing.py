@@ -30,7 +30,7 @@ STAGES = {"capture": (reading.FileReader, "_pages"), "signing": (signing._Signer
 def pair(tmp_path, monkeypatch):
     monkeypatch.setattr(sending, "LAST_SAVE_S", 60)  # so that no time limit ends the transfer
     monkeypatch.setattr(sending, "_CAPTURE_S", 60)
-    monkeypatch.setattr(sending, "BULK_EVENTS", 1000)
+    monkeypatch.setattr(sending, "BULK_ROWS", 1000)
     monkeypatch.setattr("meshnode.sync.send_window.SendWindow.events", 16)  # per frame, to slow the transfer down
     with BlockingLocalMesh("desk", "lap") as mesh:
         here, there = (node.database(tmp_path / f"{number}.db") for number, node in enumerate(mesh))
@@ -110,7 +110,7 @@ def test_a_save_that_cannot_overtake_the_backlog_is_waited_for(pair):
 
 @pytest.fixture
 def low_bulk_limit(monkeypatch):
-    monkeypatch.setattr("meshnode.app_files.adoption.rounds.follower._BULK_WRITES", 1000)
+    monkeypatch.setattr("meshnode.app_files.adoption.rounds.follower.BULK_ROWS", 1000)
     monkeypatch.setattr(signing, "PAGE_ROWS", 256)
 
 

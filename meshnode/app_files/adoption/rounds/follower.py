@@ -32,7 +32,7 @@ from meshnode.app_files.sqlite import app_file, commits
 from meshnode.app_files.sqlite.access import Timing
 from meshnode.engine.core.context import Context
 from meshnode.errors import ClosedError, MeshError
-from meshnode.limits import CAPTURE_RETRY_S
+from meshnode.limits import BULK_ROWS, CAPTURE_RETRY_S
 from meshnode.model.problems import Problem
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
@@ -56,7 +56,6 @@ _LINGER_S: Final = 0.5  # after a checkout, since changes come in bursts
 _BACKLOG_S: Final = 0.25  # how long a round waits for a peer that has just connected to finish sending
 _STREAM_COMMITS: Final = 4  # a round that signs this many has met a loop of commits
 _GATHER_S: Final = 0.2  # so the next one lets more gather, because a round costs as much as dozens of commits
-_BULK_WRITES: Final = 5_000  # a closing node does not sign a larger commit, unless a smaller one follows
 _SEARCH_REST_S: Final = 2.0  # the least time between two searches for blobs that were written in place
 _SEARCH_REST_FACTOR: Final = 50  # or this many times the last search's duration, so searches use 2% of a core at most
 _MAX_REST_S: Final = 0.1
@@ -264,7 +263,7 @@ class Follower:
             return False
         # The round's snapshot may lack a last save. This may run on the store's writer, so it waits for no lock.
         with suppress(MeshError), app_file.open_file(self.path, busy_s=0) as db, app_file.transaction(db):
-            return commits.count_last_writes(db, session.state.captured_to) > _BULK_WRITES
+            return commits.count_last_writes(db, session.state.captured_to) > BULK_ROWS
         return False
 
     def _new_copy(self) -> WorkingCopy:
