@@ -46,6 +46,7 @@ BATCH_BYTES = 256 * KIB  # bytes of events in one batch; a single larger event s
 WINDOW_FRAMES = 8  # staged frames in flight to one peer; bounds what a stalled peer costs us
 WINDOW_MS = 140  # a peer's processing time kept in flight; limits queueing behind a backlog
 LIVE_BACKLOG = 512  # backlog, in log positions, at which new local events skip ahead (protocol §18)
+LIVE_BACKLOG_BYTES = 4 * MIB  # the same for a few large events; twice what a window holds
 LIVE_FRAMES = 2  # window frames reserved for live events, so that neither they nor the backlog starve
 LIVE_EVENTS = 32  # events per live frame; limits a write flood's share of a full window
 LIVE_WAITING = 128  # queued live events; beyond this, the older ones join the backlog

@@ -37,12 +37,12 @@ from meshnode.engine.delivery.batch_cache import BatchCache, BatchContent
 from meshnode.engine.delivery.catch_up import CatchUp
 from meshnode.engine.delivery.offer_planner import OfferPlanner, PeerCache, PeerCaches
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
-from meshnode.limits import BATCH_EVENTS, LIVE_BACKLOG, LIVE_EVENTS
+from meshnode.limits import BATCH_EVENTS, LIVE_BACKLOG, LIVE_BACKLOG_BYTES, LIVE_EVENTS
 from meshnode.model.event import Event
 from meshnode.store.delivery import backfills, frontier, offers, outbound_stream, resend_queue
 from meshnode.store.delivery.outbound_stream import Items, Outbound, StagedRow, Stream
 from meshnode.store.delivery.schema_filter import SchemaFilter, resend_if_changed
-from meshnode.store.log import schema_records
+from meshnode.store.log import large_events, schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire import frames
 from meshnode.wire.offer_encoding import pack
@@ -165,11 +165,13 @@ class FrameStager:
         `live.room` limits the frames. `live.after` is advanced to the last log position that was handled.
         """
         end = self._context.next_position - 1
-        if end - min(self.cursor, self._in_order_to) <= LIVE_BACKLOG and not self._has_many_resends():
+        may_be_long = end - min(self.cursor, self._in_order_to) > LIVE_BACKLOG or self._has_many_resends()
+        large_to = 0 if may_be_long else self._end_of_large_backlog()
+        if not (may_be_long or large_to):
             return  # without a backlog, an ordinary write need not search for live events
-        after = max(live.after, self.cursor)
+        after = max(live.after, self.cursor, large_to)
         positions = live_events.pending_positions(self._context, self._tx, after) if after < end else []
-        if positions and not self._has_long_backlog(end):
+        if positions and not (large_to or self._has_long_backlog(end)):
             return
         for _ in range(live.room):
             run = live_events.next_run(self._context, self._tx, positions, self._is_sent)
@@ -209,6 +211,11 @@ class FrameStager:
         if backlog > LIVE_BACKLOG:  # delayed offers do not count
             backlog = len(offers.newest_of(self._tx, author, self.cursor, LIVE_BACKLOG + 1))
         return max(backlog, end - self._in_order_to) > LIVE_BACKLOG or self._has_many_resends()
+
+    def _end_of_large_backlog(self) -> int:
+        """Return the position of the last large event if over LIVE_BACKLOG_BYTES of them wait, or else 0."""
+        size, last = large_events.after(self._tx, self.cursor) if self._in_flight else (0, 0)
+        return last if size > LIVE_BACKLOG_BYTES else 0
 
     def _has_many_resends(self) -> bool:
         return len(resend_queue.due(self._tx, self._stream, resend_queue.EVENT, LIVE_BACKLOG + 1)) > LIVE_BACKLOG

@@ -38,6 +38,13 @@ class DueEvent(NamedTuple):
     table_no: int
 
 
+def after(tx: Tx, position: int) -> tuple[int, int]:
+    """Return the total size of the large events after a position, and the position of the last one."""
+    sql = "SELECT coalesce(sum(size), 0), coalesce(max(position), 0) FROM meshnode_large_events WHERE position > ?"
+    size, last = tx.execute(sql, (position,)).fetchone()
+    return size, last
+
+
 def add(tx: Tx, events: Sequence[tuple[int, int, int]]) -> None:
     """Track new large events, given as `(position, row hash, size)`. If a row has several, its whole ones are due."""
     tx.executemany(f"INSERT OR REPLACE INTO meshnode_large_events VALUES (?, ?, ?, {_WHOLE}, NULL)", events)  # noqa: S608

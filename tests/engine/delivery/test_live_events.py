@@ -144,6 +144,16 @@ def test_new_writes_overtake_a_backlog_and_are_resent_in_order(node: Node) -> No
     assert first.events + stream.caught_up() == backlog + written
 
 
+@pytest.mark.parametrize(("pictures", "overtakes"), [(20, False), (60, True)])
+def test_a_small_write_overtakes_a_backlog_of_few_large_events(node: Node, pictures: int, overtakes: bool) -> None:
+    backlog = [node.write(f"picture {number}", "x" * 100_000).data for number in range(pictures)]
+    stream = past_records(node)
+    (first,) = stream.advance(settle=len(stream.in_flight))
+    written = [node.write("new", "flag").data]
+    assert [each.events for each in stream.advance(room=0)] == [written] * overtakes
+    assert len(first.events) + len(stream.caught_up()) == len(backlog + written)
+
+
 def test_without_a_live_window_events_go_in_log_order(node: Node) -> None:
     backlog = write_many(node, LIVE_BACKLOG + LIVE_WAITING)
     stream = past_records(node)
