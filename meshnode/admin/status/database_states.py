@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from meshnode.admin.status.changes import status_change
 from meshnode.api import states
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, DeviceStateView, table_text
-from meshnode.app_files.adoption.status import left_behind
+from meshnode.app_files.adoption.status import has_unsigned_import, left_behind
 from meshnode.app_files.whole_files import status as whole
 from meshnode.app_files.whole_files import version_table
 from meshnode.engine.core.schema_signing import sign_and_store
@@ -43,12 +43,17 @@ async def follow(runtime: Runtime) -> None:
     await _publish(runtime, even_if_unchanged=True)  # after a restore, the members have a later record than this store
     while True:
         notified, has_changed = storage.changed.listen(), status_change(runtime)
-        await _publish(runtime)
-        has_whole_files = await storage.read(whole_files.read_all)
+        published = await _publish(runtime)
         report_success()
-        # The state of a whole file depends on its versions, which are rows.
-        await (notified.wait() if has_whole_files else storage.changed.until(has_changed))
+        # The state of a whole file depends on its versions, which are rows. An import ends when its rows are signed.
+        follows_rows = any(map(_depends_on_rows, published))
+        await (notified.wait() if follows_rows else storage.changed.until(has_changed))
         await asyncio.sleep(_REST_S)
+
+
+def _depends_on_rows(published: PublishedState) -> bool:
+    is_whole = published.file is None and published.state != DatabaseState.RELEASED
+    return is_whole or published.state == DatabaseState.UNSENT
 
 
 async def publish(runtime: Runtime) -> None:
@@ -59,7 +64,7 @@ async def publish(runtime: Runtime) -> None:
         log_failure("publishing database states", error)
 
 
-async def _publish(runtime: Runtime, *, even_if_unchanged: bool = False) -> None:
+async def _publish(runtime: Runtime, *, even_if_unchanged: bool = False) -> tuple[PublishedState, ...]:
     own_app = app_name(runtime.home.path)
     (before, now), name = await runtime.storage.read(lambda tx: (_read(runtime, tx), changed_own_name(tx)))
 
@@ -71,6 +76,7 @@ async def _publish(runtime: Runtime, *, even_if_unchanged: bool = False) -> None
     if (now or name or own_app) and (now != before or even_if_unchanged):
         await runtime.storage.transact(sign)
         runtime.peers.log_grew()
+    return now
 
 
 def _read(runtime: Runtime, tx: Tx) -> tuple[tuple[PublishedState, ...], tuple[PublishedState, ...]]:
@@ -78,7 +84,7 @@ def _read(runtime: Runtime, tx: Tx) -> tuple[tuple[PublishedState, ...], tuple[P
     context, home = runtime.storage.engine.context, runtime.home.path
     mesh_id, files = context.mesh_id, adopted_files.read_all(tx)
     failed = {each.database for each in runtime.supervisor.failures()}
-    now = [_published_by_rows(mesh_id, each, has_failed=str(home / each.path) in failed) for each in files]
+    now = [_published_by_rows(tx, mesh_id, each, has_failed=str(home / each.path) in failed) for each in files]
     for each in whole_files.read_all(tx):
         state, version = whole.own_state(tx, home, context.membership, each)
         state = DatabaseState.PAUSED if str(home / each.path) in failed else state
@@ -90,16 +96,16 @@ def _read(runtime: Runtime, tx: Tx) -> tuple[tuple[PublishedState, ...], tuple[P
     return before, (*now, *released)
 
 
-def _published_by_rows(mesh_id: bytes, file: adopted_files.AdoptedFile, *, has_failed: bool) -> PublishedState:
+def _published_by_rows(tx: Tx, mesh_id: bytes, file: adopted_files.AdoptedFile, *, has_failed: bool) -> PublishedState:
     tag = name_tag(mesh_id, file.options.schema)
-    state = DatabaseState.PAUSED if has_failed else _state_by_rows(file)
+    state = DatabaseState.PAUSED if has_failed else _state_by_rows(tx, file)
     return PublishedState(tag, state, file.no, left=left_behind(file.state).value)
 
 
-def _state_by_rows(file: adopted_files.AdoptedFile) -> DatabaseState:
-    """Return a file's state. Rows that are merely on their way do not count, or every write would sign two records."""
+def _state_by_rows(tx: Tx, file: adopted_files.AdoptedFile) -> DatabaseState:
+    """Return a file's state. A few rows that are on their way do not count, or every write would sign two records."""
     if not file.state.problem:
-        return DatabaseState.CURRENT
+        return DatabaseState.UNSENT if has_unsigned_import(tx, file) else DatabaseState.CURRENT
     if file.state.wait in states.WAITS_FOR_APPLICATION:
         return DatabaseState.OPEN
     return DatabaseState.BEHIND if file.state.wait in states.WAITS_FOR_DATA else DatabaseState.PAUSED

@@ -246,6 +246,9 @@ RULES: Final[dict[str, Rule]] = {
     Condition.UNSENT_THERE: _there(
         _DIFFERS, "{database} has unsent changes on {device}", "They will arrive once it is closed and online there"
     ),
+    Condition.SIGNING_THERE: _there(
+        _DIFFERS, "{database} has unsent changes on {device}", "They will arrive while that device is online"
+    ),
     Condition.MUST_CLOSE_THERE: _there(_DIFFERS, "{database} must be closed to get its newer version on {device}"),
     Condition.LOCKED_THERE: _there(_DIFFERS, "{database} is open on {device}", _CLOSE_THERE),
     Condition.BEHIND_THERE: _there(_DIFFERS, "{database} is behind on {device}", "It is catching up"),

@@ -66,6 +66,7 @@ class Condition(StrEnum):
     CONFLICT_THERE = auto()
     OTHER_MODE = auto()
     UNSENT_THERE = auto()
+    SIGNING_THERE = auto()
     MUST_CLOSE_THERE = auto()
     LOCKED_THERE = auto()
     BEHIND_THERE = auto()
@@ -143,7 +144,6 @@ _REPORTS: Final = {
     DatabaseState.PAUSED: Condition.PAUSED_THERE,
     DatabaseState.CONFLICT: Condition.CONFLICT_THERE,
     DatabaseState.OTHER_MODE: Condition.OTHER_MODE,
-    DatabaseState.UNSENT: Condition.UNSENT_THERE,
 }
 
 
@@ -220,6 +220,8 @@ def _of_other_copy(copy: OtherCopy) -> Iterator[Condition]:
         yield Condition.WAS_BEHIND  # a device that has received the changes puts them into its file by itself
     elif copy.report is DatabaseState.BEHIND:
         yield Condition.MUST_CLOSE_THERE if copy.is_open else Condition.BEHIND_THERE
+    elif copy.report is DatabaseState.UNSENT:
+        yield Condition.UNSENT_THERE if copy.is_whole else Condition.SIGNING_THERE
     elif copy.report is not DatabaseState.CURRENT:
         yield _REPORTS.get(copy.report, Condition.UNKNOWN_THERE)
     if copy.left_behind is LeftBehind.ROWS:

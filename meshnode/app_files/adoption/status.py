@@ -14,6 +14,7 @@ from meshnode.app_files.adoption.state.member_versions import version_difference
 from meshnode.app_files.sqlite import access, app_file, ledgers, schema, setup
 from meshnode.app_files.sqlite.undeclared import missing_parents
 from meshnode.errors import BusyError, MeshError
+from meshnode.limits import BULK_ROWS
 from meshnode.model.problems import LACKS_ROWS
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
@@ -94,6 +95,12 @@ def lasting_problems(tx: Tx, home: Path) -> dict[str, str]:
         if problem:
             reasons[str(path)] = problem
     return reasons
+
+
+def has_unsigned_import(tx: Tx, file: AdoptedFile) -> bool:
+    """Return whether so many captured writes are unsigned that other devices will see none of them for seconds."""
+    sql = "SELECT 1 FROM meshnode_unsigned WHERE file_no = ? AND queue = ? LIMIT 1 OFFSET ?"
+    return tx.execute(sql, (file.no, Queue.WRITTEN.value, BULK_ROWS)).fetchone() is not None
 
 
 def is_captured(path: Path, file: AdoptedFile) -> bool:

@@ -137,6 +137,7 @@ SITUATIONS = [
     (there("behind", is_open=True), BUSY, BUSY, "fails", "fails", "adopted"),
     (there("behind", linked=False), GOOD, GOOD, "names it", "names it", ""),
     (there("unsent changes", linked=False), BUSY, BUSY, "fails", "fails", "adopted"),
+    (there("unsent changes", whole=False), BUSY, BUSY, "fails", "fails", "adopted"),
     (there("conflict"), BUSY, "conflict", "fails", "fails", "adopted"),
     (there("paused"), BUSY, "waiting", "fails", "fails", "adopted"),
     (there("other mode"), BUSY, "waiting", "fails", "fails", "adopted"),

@@ -494,9 +494,15 @@ class FileReader:
                 self._session.check_stop()
                 yield page
                 self._session.host.progress("reading", len(page), None)
+                self._session.run(_touch_status)
                 page, start = [], self.size
         if page:
             yield page
+
+
+def _touch_status(workspace: Workspace) -> None:
+    """Have the file's state examined again, so that the members learn of an import before it is signed."""
+    workspace.tx.status_touched = True
 
 
 def _size(row: FileRow) -> int:
