@@ -27,7 +27,7 @@ CAUGHT_BY: Final[dict[str, tuple[str, tuple[int, ...]]]] = {
     "records after events": ("RecordsFirst", (12,)),
     "decline of a merely offered id": ("CursorsBehindPeers", (6,)),
     "frontier slot merged from a peer": ("FrontierIsOurs", (1, 6)),
-    "resume from a pruned frame": ("CursorsBehindPeers", (86,)),
+    "resume from a pruned frame": ("CursorsBehindPeers", (99,)),
     "clock not kept": ("ClocksRise", (1,)),
     "log cut at a start": ("NothingAcknowledgedIsLost", (10, 19)),
     "acks kept for ever": ("Bounded", (1,)),
@@ -36,7 +36,7 @@ CAUGHT_BY: Final[dict[str, tuple[str, tuple[int, ...]]]] = {
     "events not counted": ("CheckIsClean", (1,)),
     "late losers taken for seen": ("ConflictsTrue", (1,)),
     "seen values not named": ("ConflictsTrue", (1,)),
-    "watermark over an unanswered request": ("WatermarksTrue", (1310,)),
+    "watermark over an unanswered request": ("WatermarksTrue", (125,)),
 }
 
 
