@@ -135,7 +135,9 @@ async def undo(mesh: Mesh, device: Device, chance: Chance) -> None:
     async with device.isolated():
         for each in chance.shuffled((await device.node.activity(limit=3)).transactions)[:1]:
             with suppress(NotFoundError):
-                await mesh.undo(device, each)
+                # The preview warns of an undo that hides rows, and a plain file has nothing to compare that with.
+                if not (mesh.has("turns") and (await device.node.preview_revert(transaction=each.id)).warnings):
+                    await mesh.undo(device, each)
 
 
 async def _may_decide(mesh: Mesh, device: Device) -> bool:
