@@ -268,11 +268,10 @@ def has_repeated_notes(db: sqlite3.Connection, table: AppTable, after: int, unti
     return bool(db.execute(sql, (after, until, table.number)).fetchall())
 
 
-def most_rows_removed(db: sqlite3.Connection, table: AppTable, after: int, until: int) -> int:
-    """Return by how many rows a table had shrunk when it was smallest."""
-    removed = f"sum(({_KIND} = {DELETED}) - ({_KIND} = {INSERTED})) OVER (ORDER BY seq)"
-    sql = f"SELECT max(removed) FROM (SELECT {removed} AS removed FROM {_RANGE} AND tbl = ?)"  # noqa: S608
-    return max(db.execute(sql, (after, until, table.number)).fetchall()[0][0] or 0, 0)
+def statement_sizes(db: sqlite3.Connection, table: AppTable, kind: int, after: int, until: int) -> dict[int, int]:
+    """Return the time of each statement that has several notes of one kind, with their number. They share that time."""
+    sql = f"SELECT at, count(*) FROM {_RANGE} AND tbl = ? AND {_KIND} = ? GROUP BY at HAVING count(*) > 1"  # noqa: S608
+    return {note_ms(at): count for at, count in db.execute(sql, (after, until, table.number, kind))}
 
 
 def noted_rows(db: sqlite3.Connection, table: AppTable, after: int, until: int = NO_END) -> Iterator[FileRow]:

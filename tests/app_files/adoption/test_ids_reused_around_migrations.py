@@ -49,8 +49,8 @@ def test_a_noted_reuse_of_an_id_is_not_taken_for_a_migrations_copy(migration, tm
 @pytest.mark.parametrize("column", ["note", "price"])
 @pytest.mark.parametrize(
     ("migration", "version"),
-    [(rebuild(), 1), (rebuild(), 0), (rebuild(name="title"), 1), (refill("*"), 1)],
-    ids=["rebuild", "same version", "rename", "refill"],
+    [(rebuild(), 1), (rebuild(), 0), (rebuild(name="title"), 1)],
+    ids=["rebuild", "same version", "rename"],
 )
 def test_an_edit_conflicts_with_a_row_that_may_have_taken_the_id(migration, version, column, edits_first, tmp_path):
     devices = a, b = with_profile(tmp_path, SCHEMA, None, ROWS)
@@ -129,10 +129,25 @@ def test_a_new_row_is_in_doubt_although_the_deleted_one_once_had_its_name(tmp_pa
     assert "whisk is broken" in contested(devices)
 
 
-@pytest.mark.parametrize("migration", [rebuild(), refill("*")], ids=["rebuild", "refill"])
-def test_an_edit_conflicts_with_a_new_row_that_has_the_same_id_and_name(migration, tmp_path):
+def test_an_edit_conflicts_with_a_new_row_that_has_the_same_id_and_name(tmp_path):
     devices = a, b = with_profile(tmp_path, SCHEMA, None, ROWS)
     b.do("UPDATE item SET note = 'whisk is broken' WHERE id = 4")
-    migrate(a, migration, stopped=True, then=f"{DELETE}; INSERT INTO item VALUES (4, 'Mixer', 45, NULL)")
-    migrate(b, migration)
+    migrate(a, rebuild(), stopped=True, then=f"{DELETE}; INSERT INTO item VALUES (4, 'Mixer', 45, NULL)")
+    migrate(b, rebuild())
     assert "whisk is broken" in contested(devices)
+
+
+@pytest.mark.parametrize("edits_first", [True, False])
+@pytest.mark.parametrize("name", ["Radio", "Mixer"])
+def test_a_row_that_takes_an_id_after_a_refill_is_a_new_row(name, edits_first, tmp_path):
+    devices = a, b = with_profile(tmp_path, SCHEMA, None, ROWS)
+    a.do(f"{refill('*')}; PRAGMA user_version = 1")
+    a.time.now_ms += 1000
+    a.do(f"{DELETE}; INSERT INTO item VALUES (4, '{name}', 45, NULL)")
+    if not edits_first:
+        b.receive(a)
+    b.do("UPDATE item SET note = 'whisk is broken' WHERE id = 4")
+    sync(*devices, strict=False)
+    migrate(b, refill("*"))
+    assert agreed(devices, "SELECT name, note FROM item WHERE price = 45") == [(name, None)]
+    assert "whisk is broken" in [each.write.value.get("note") for each in listed(devices)]

@@ -155,3 +155,16 @@ def test_a_child_does_not_join_the_row_that_replaces_all_of_a_tables_after_a_mig
         await mesh.execute(b, "DELETE FROM lists", LIST.format(1, 102, "Power"))
 
     assert play(history, schema=Schema(migrations=(("add", "labels"),))).findings == []
+
+
+def test_a_child_does_not_join_a_row_of_a_table_that_a_user_has_refilled_around_a_migration():
+    async def history(mesh):
+        a, b = await apart(mesh, LIST.format(1, 101, "Rent"), LIST.format(2, 102, "Food"))
+        await mesh.execute(a, "INSERT INTO items (tag, list) VALUES (201, 1)")
+        await b.stop()
+        await actions.migrate(mesh, b, None)
+        for statement in "DELETE FROM lists", LIST.format(1, 103, "Power"), LIST.format(2, 104, "Water"):
+            await asyncio.sleep(1)
+            await mesh.execute(b, statement)
+
+    assert play(history, schema=Schema(migrations=(("add", "labels"),))).findings == []

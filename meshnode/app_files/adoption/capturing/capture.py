@@ -50,7 +50,7 @@ class VersionChanged(NamedTuple):
     converts: bool = True  # otherwise only the inserts are its own
     edits: dict[RowId, int] | None = None  # if it is declared, this collects the other changes, with their times
     computed: Collection[tuple[int, str]] = ()  # by table number, new columns that it has updated without notes
-    refilled: Collection[int] = ()  # if it is not declared, the tables that were emptied and filled again
+    refilled: Collection[tuple[int, int]] = ()  # if it is not declared, each refilled table with the time of its delete
 
     @property
     def is_declared(self) -> bool:
@@ -200,7 +200,7 @@ class Capture:
             if is_moved and note.deleted_ms is not None:  # an UPDATE of the key leaves no doubt
                 return Write.NEW_ROW
             if (write := rewrites.noted_write(workspace, table, base, values, note)) is not Write.EDIT:
-                may_be_copy = migration and table.no in migration.refilled and note.inserted_ms
+                may_be_copy = migration and (table.no, note.deleted_ms) in migration.refilled
                 return Write.EVERY_CELL if may_be_copy else write
         return Write.EVERY_CELL if is_in_doubt else Write.EDIT
 

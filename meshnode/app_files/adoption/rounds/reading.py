@@ -45,7 +45,7 @@ from meshnode.app_files.adoption.state.bindings import BoundTable, Scan
 from meshnode.app_files.adoption.state.session import Session
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import app_file, commits, id_blocks
-from meshnode.app_files.sqlite.app_file import FileRow, Key, Note
+from meshnode.app_files.sqlite.app_file import DELETED, INSERTED, FileRow, Key, Note
 from meshnode.app_files.sqlite.commits import Part
 from meshnode.app_files.sqlite.undeclared import Suspects
 from meshnode.limits import KIB, MIB
@@ -127,7 +127,7 @@ class FileReader:
                     computed=migration.computed,
                 )
             elif migration.changes_version:
-                refilled = {table.no for table in session.tables if self._was_refilled(table)}
+                refilled = {(table.no, at_ms) for table in session.tables for at_ms in self._refill_times(table)}
                 self._migrated = VersionChanged(migration.version_id, migration.is_watched, Seeds(), refilled=refilled)
         starters = self._expect_starter_rows(migration) if migration and session.options.own else None
         extended = _only_extended(session, db) if scans else []
@@ -183,14 +183,14 @@ class FileReader:
             session.host.progress("signing", 0, rows)
         return True
 
-    def _was_refilled(self, table: BoundTable) -> bool:
-        """Return whether the part has at some point deleted all of a table's several rows, and inserted as many."""
-        session = self._session
-        deleted = app_file.most_rows_removed(self._db, table.app, session.state.captured_to, self._part.until)
-        if deleted < 2:
-            return False
-        before = session.run(lambda workspace: file_rows.count_shown(workspace.tx, table.no))
-        return min(deleted, app_file.count_rows(self._db, table.app)) >= before
+    def _refill_times(self, table: BoundTable) -> set[int]:
+        """Return when a statement has deleted all of a table's several rows, if another has inserted as many."""
+        session, notes = self._session, (self._session.state.captured_to, self._part.until)
+        deletes, inserts = (app_file.statement_sizes(self._db, table.app, kind, *notes) for kind in (DELETED, INSERTED))
+        if not (deletes and inserts):
+            return set()
+        rows = session.run(lambda workspace: file_rows.count_shown(workspace.tx, table.no))
+        return {at_ms for at_ms, size in deletes.items() if min(size, max(inserts.values())) >= rows}
 
     def _expect_starter_rows(self, migration: Migration) -> StarterCapture:
         session, data = self._session, migration.users_data
