@@ -14,7 +14,8 @@ def nothing_is_lost(log: Log, file: File, offered: Collection[Cell]) -> Findings
     """Every write that no user saw and replaced is shown or listed, under its own row and column."""
     for write in log.writes:
         is_current = write.is_required and not write.maybe_replaced_by and write.cell.value != DELETED
-        if is_current and not log.is_shown(write, file) and write.cell not in offered:
+        is_listed = write.cell in offered or file.reading(write.cell) in offered
+        if is_current and not (log.is_shown(write, file) or is_listed):
             yield f"{write} is neither shown nor listed"
 
 

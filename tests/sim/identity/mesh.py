@@ -35,7 +35,7 @@ class Mesh(Cluster):
         self.schema = plan.schema
         self.log, self.places, self.memory = Log(), Places(), Memory()
         self.plain = Counter[Cell]()  # what one file would hold if it had had every transaction in turn
-        self.sole_listers: set[Device] = set()  # at the last sync, each listed a conflict that another did not
+        self.sole_listers: set[Device] = set()  # each lists a conflict that another does not
         self.may_lack_proof: set[Device] = set()  # of a rename: each has lost its triggers or its store at some time
         self.ever_shown = defaultdict[Device, set[int]](set)  # the tags that each device's file has had
         self.migrated_to = 0  # the latest version that a file has had, even if it was put back since
@@ -154,6 +154,8 @@ class Mesh(Cluster):
         self.log.record_transaction(device.name, before, after, intent)
         opened = [(place, tag) for place, tag in intent.opened if after.tag_at(place) == tag]
         self.memory.windows.setdefault(device.name, []).extend(opened)
+        if intent.unseen or intent.meant:  # only this device lists a write under a stale id
+            self.sole_listers.add(device)
         self.memory.gone.update(before.copies - after.copies)
         if device.is_released:  # a changed row may be another that has its id, so sync may delete the former
             changed = (row for table in NUMBERED for row in before.rows[table] if row not in after.rows[table])
