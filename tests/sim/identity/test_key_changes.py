@@ -241,3 +241,20 @@ def test_a_delete_conflicts_with_an_undo_of_the_rows_key_change():
         assert [each.key for each in await b.node.conflicts()] == [{"id": 1}]
 
     assert play(history).findings == []
+
+
+def test_the_other_new_key_of_a_row_stays_listed_when_its_key_changes_again():
+    rename = "UPDATE labels SET name = '{}'"
+
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO labels (name, tag, code) VALUES ('work', 101, 'x')")
+        await mesh.execute(a, rename.format("job"))
+        await asyncio.sleep(1)
+        await mesh.execute(b, rename.format("office"))
+        await actions.sync(mesh, a)
+        await mesh.execute(a, rename.format("career"))
+        await actions.sync(mesh, a)
+        (conflict,) = await a.node.conflicts()
+        assert {conflict.ours.value["name"], conflict.theirs.value["name"]} == {"office", "career"}
+
+    assert play(history, schema=Schema(unique=("labels",))).findings == []

@@ -13,7 +13,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from meshnode.app_files.adoption.row_identity import starter_lists
-from meshnode.app_files.adoption.state import base_rows, store_rows
+from meshnode.app_files.adoption.state import base_rows, file_conflicts, store_rows
 from meshnode.app_files.adoption.state.base_rows import Action, BaseRow, Hidden
 from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.store_rows import StoreRow
@@ -115,12 +115,16 @@ def with_duplicates(
 ) -> list[LocalChange]:
     """Return a marked move with the `deletes` of the row's hidden duplicates, which are marked as moving with it.
 
-    One that a `merge` rule hides is only deleted: if it is restored, the rule carries its values over.
+    One that a `merge` rule hides is only deleted: if it is restored, the rule carries its values over. One whose key is
+    still to be decided stays.
     """
     new_key = next((each.key for each in move if each.columns is not None), None)
     plain, marked = [], []
     for delete in deletes:
-        base = base_rows.get(workspace.tx, RowId(table.no, table.encode_key(delete.key)))
+        row = RowId(table.no, table.encode_key(delete.key))
+        if file_conflicts.has_undecided_key(workspace.tx, row):
+            continue
+        base = base_rows.get(workspace.tx, row)
         if new_key and new_key != delete.key and base and base.hidden is Hidden.DUPLICATE and not base.merged:
             # The empty write only names the new key, which `move` has filled.
             marked += [delete, table.change(new_key, {}), delete]

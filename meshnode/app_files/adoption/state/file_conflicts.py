@@ -157,6 +157,11 @@ def is_dismissed(tx: Tx, row: RowId) -> bool:
     return any(x.active and x.is_dismissed and x.kind is Kind.UNIQUE for x in conflict_store.of_file_row(tx, row))
 
 
+def has_undecided_key(tx: Tx, row: RowId) -> bool:
+    """Return whether a hidden duplicate has a key that a user gave it, and nobody has decided against that."""
+    return any(each.is_open and each.detail.has_chosen_key for each in conflict_store.of_file_row(tx, row))
+
+
 def any_unlisted(tx: Tx, file_no: int) -> bool:
     return bool(conflict_store.select(tx, f"{_UNLISTED} AND {OF_FILE} LIMIT 1", file_no))
 
