@@ -166,12 +166,12 @@ class FrameStager:
         """
         end = self._context.next_position - 1
         may_be_long = end - min(self.cursor, self._in_order_to) > LIVE_BACKLOG or self._has_many_resends()
-        large_to = 0 if may_be_long else self._end_of_large_backlog()
-        if not (may_be_long or large_to):
+        last_large = 0 if may_be_long else self._end_of_large_backlog()
+        if not (may_be_long or last_large):
             return  # without a backlog, an ordinary write need not search for live events
-        after = max(live.after, self.cursor, large_to)
+        after = max(live.after, self.cursor, last_large)
         positions = live_events.pending_positions(self._context, self._tx, after) if after < end else []
-        if positions and not (large_to or self._has_long_backlog(end)):
+        if positions and not (last_large or self._has_long_backlog(end)):
             return
         for _ in range(live.room):
             run = live_events.next_run(self._context, self._tx, positions, self._is_sent)

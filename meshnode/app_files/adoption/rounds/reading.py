@@ -184,7 +184,7 @@ class FileReader:
         return True
 
     def _refill_times(self, table: BoundTable) -> set[int]:
-        """Return when a statement has deleted all of a table's several rows, if another has inserted as many."""
+        """Return when a statement has deleted all of a table's rows, at least two, if another has inserted as many."""
         session, notes = self._session, (self._session.state.captured_to, self._part.until)
         deletes, inserts = (app_file.statement_sizes(self._db, table.app, kind, *notes) for kind in (DELETED, INSERTED))
         if not (deletes and inserts):
