@@ -52,15 +52,17 @@ def test_rows_count_as_pending_until_the_file_has_them(pair, monkeypatch):
 def test_another_device_learns_of_an_import_before_it_is_signed(pair, monkeypatch):
     mesh, here = pair
     _, lap = mesh
-    may_sign, sign = threading.Event(), WorkingCopy._sign
+    may_sign, capture = threading.Event(), reading.FileReader.capture
 
-    def sign_later(copy):
-        may_sign.wait(PATIENCE_S)
-        return sign(copy)
+    def capture_and_wait(reader):
+        result = capture(reader)
+        if reader.changed:
+            may_sign.wait(PATIENCE_S)
+        return result
 
     monkeypatch.setattr(status, "BULK_ROWS", 500)
     monkeypatch.setattr(reading, "PAGE_ROWS", 256)
-    monkeypatch.setattr(WorkingCopy, "_sign", sign_later)
+    monkeypatch.setattr(reading.FileReader, "capture", capture_and_wait)
     sql(here, IMPORT)
     try:
         until(lambda: lap.status().files[0].devices[0].state == "unsent changes")
@@ -68,4 +70,4 @@ def test_another_device_learns_of_an_import_before_it_is_signed(pair, monkeypatc
     finally:
         may_sign.set()
     mesh.wait_synced()
-    assert lap.status().state == "up to date"
+    until(lambda: lap.status().state == "up to date")
