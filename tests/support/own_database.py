@@ -33,6 +33,16 @@ def ledger(node, file):
     return db
 
 
+def synced_databases(mesh, folder):
+    """Give each node a database with the table `entries`, and return them once they have synced."""
+    databases = [node.database(folder / f"{number}.db") for number, node in enumerate(mesh)]
+    for db in databases:
+        with db.migration():
+            sql(db, ENTRIES)
+    mesh.wait_synced()
+    return databases
+
+
 def until(condition):
     deadline = time.monotonic() + PATIENCE_S
     while not condition():

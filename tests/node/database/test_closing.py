@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 from support.nodes import PATIENCE_S
-from support.own_database import ENTRIES, held_back, insert, signed, sql, until
+from support.own_database import held_back, insert, signed, sql, synced_databases, until
 
 from meshnode.admin.status import sending
 from meshnode.app_files.adoption.authoring import signing
@@ -33,11 +33,7 @@ def pair(tmp_path, monkeypatch):
     monkeypatch.setattr(sending, "BULK_ROWS", 1000)
     monkeypatch.setattr("meshnode.sync.send_window.SendWindow.events", 16)  # per frame, to slow the transfer down
     with BlockingLocalMesh("desk", "lap") as mesh:
-        here, there = (node.database(tmp_path / f"{number}.db") for number, node in enumerate(mesh))
-        for db in here, there:
-            with db.migration():
-                sql(db, ENTRIES)
-        mesh.wait_synced()
+        here, there = synced_databases(mesh, tmp_path)
         yield mesh, here, there
 
 

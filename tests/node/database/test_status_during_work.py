@@ -4,7 +4,7 @@ import threading
 
 import pytest
 from support.nodes import PATIENCE_S
-from support.own_database import ENTRIES, sql, until
+from support.own_database import sql, synced_databases, until
 
 from meshnode.app_files.adoption import status
 from meshnode.app_files.adoption.rounds import reading
@@ -20,11 +20,7 @@ IMPORT = """WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE
 @pytest.fixture
 def pair(tmp_path):
     with BlockingLocalMesh("desk", "lap") as mesh:
-        here, there = (node.database(tmp_path / f"{number}.db") for number, node in enumerate(mesh))
-        for db in here, there:
-            with db.migration():
-                sql(db, ENTRIES)
-        mesh.wait_synced()
+        here, _ = synced_databases(mesh, tmp_path)
         yield mesh, here
 
 
