@@ -50,7 +50,9 @@ LIVE_BACKLOG_BYTES = 4 * MIB  # the same for a few large events; twice what a wi
 LIVE_FRAMES = 2  # window frames reserved for live events, so that neither they nor the backlog starve
 LIVE_EVENTS = 32  # events per live frame; limits a write flood's share of a full window
 LIVE_WAITING = 128  # queued live events; beyond this, the older ones join the backlog
-BULK_ROWS = 5_000  # a larger commit is reported to members while unsigned; closing postpones it, or such a backlog
+# More rows than this take seconds to sign or send. Members are told that so many await signing, and closing leaves
+# a commit or backlog of that size for the next start.
+BULK_ROWS = 5_000
 CATCH_UP_BACKLOG = 1024  # events of backlog above which current state may go first (protocol §25)
 WAITING_EVENTS = 100_000  # events that wait for the rest of their changesets; beyond that, they are merged as they are
 CATCH_UP_ADOPTED_ROWS = 100_000  # more are sent in order, because an adopted file takes the state in one transaction
