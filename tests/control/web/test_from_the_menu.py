@@ -255,7 +255,11 @@ def test_the_page_follows_the_dashboard_to_a_new_port(new_user):
     desk.follow("All settings")
     desk.page.get_by_label("dashboard_port").fill(str(port))
     desk.press("Save")
+    former_url, requests = desk.page.url, []
+    desk.page.on("request", lambda request: requests.append(request))
     desk.press("Restart now")
     desk.page.wait_for_url(f"http://127.0.0.1:{port}/~*/")
     desk.shows("desk", ".node-name")
+    reloads = [each for each in requests if each.is_navigation_request() and each.url == former_url]
+    assert len(reloads) == 1, "a second reload cancels the first"
     assert desk.errors == []

@@ -40,6 +40,13 @@
     setTimeout(() => { button.textContent = "Copy"; }, 3000);
   }
 
+  // A restart on a new port gives two reasons to reload, and a second reload would cancel the first.
+  let reloading = false;
+  function reloadOnce() {
+    if (!reloading) location.reload();
+    reloading = true;
+  }
+
   // Report a lost stream at once. Close it in hidden tabs, since browsers allow few connections per host.
   const HIDDEN_MS = 20000;
   let source = null;
@@ -50,7 +57,7 @@
     if (over) return source; // the session ended, so do not reconnect
     source = new EventSource(url);
     source.addEventListener("ended", ended);
-    source.addEventListener("moved", () => location.reload()); // the former port leads to the new one
+    source.addEventListener("moved", reloadOnce); // the former port leads to the new one
     return source;
   };
   function clock(at) { // match the server's format: 24-hour time with UTC offset
@@ -85,7 +92,7 @@
   // After a restart, the form must show the settings that are now in effect.
   document.addEventListener("htmx:afterRequest", ({ detail }) => {
     if (!detail.pathInfo.requestPath.endsWith("/settings/restart") || detail.xhr.status !== 200) return;
-    document.addEventListener("htmx:sseOpen", () => location.reload());
+    document.addEventListener("htmx:sseOpen", reloadOnce);
   });
   document.addEventListener("htmx:sseError", () => {
     if (resting || over) return;
