@@ -9,6 +9,7 @@ import select
 import subprocess
 import sys
 import tempfile
+import threading
 import traceback
 from collections import Counter
 from contextlib import ExitStack, suppress
@@ -64,6 +65,7 @@ class Process:
         command = [sys.executable, "-IS", Path(__file__).with_name("application.py"), mode, *paths]
         self.child = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.paths, self.running, self.replies = paths, None, {}
+        self.reading = threading.Lock()  # any worker thread of the nodes may wait for a reply, but only one gets it
 
     def do(self, command):
         self.proceed()
@@ -74,8 +76,9 @@ class Process:
     def proceed(self):
         """Wait until the command has finished, or this thread's lease delays it."""
         while self.running and not any(map(file_use.is_awaited, self.paths)):
-            if select.select([self.child.stdout], [], [], 0.002)[0]:
-                self.replies[self.running], self.running = self.child.stdout.readline().strip(), None
+            with self.reading:
+                if select.select([self.child.stdout], [], [], 0.002)[0]:
+                    self.replies[self.running], self.running = self.child.stdout.readline().strip(), None
 
 
 class Run:
