@@ -40,10 +40,9 @@ class Fault(msgspec.Struct, frozen=True):
 
 def parse_config_text(text: str, source: str = "config.toml") -> ParsedConfig:
     """Parse TOML text. Raises ConfigError naming the source and every error."""
-    faults = find_config_errors(text)
+    raw, faults = _read(text)
     if faults:
         raise ConfigError(f"{source}: " + "; ".join(f"line {fault.line}: {fault.reason}" for fault in faults))
-    raw = load_toml(text)
     return ParsedConfig(msgspec.convert(raw, Config), frozenset(raw))
 
 
@@ -52,17 +51,19 @@ def parse_config(text: str, source: str = "config.toml") -> Config:
 
 
 def find_config_errors(text: str) -> list[Fault]:
+    return _read(text)[1]
+
+
+def _read(text: str) -> tuple[dict[str, Any], list[Fault]]:
+    """Return the values that a text sets, and its errors."""
     try:
         raw = load_toml(text)
     except ValueError as error:
-        return [_syntax_error(text, str(error))]
+        return {}, [_syntax_error(text, str(error))]
     reasons = {name: fault for name, value in raw.items() if (fault := setting_error(name, value)) is not None}
-    if not reasons:
-        return []
-    lines = _line_numbers(text)
-    return sorted(
-        (Fault(lines.get(name, 1), name, reason) for name, reason in reasons.items()), key=lambda fault: fault.line
-    )
+    lines = _line_numbers(text) if reasons else {}
+    faults = (Fault(lines.get(name, 1), name, reason) for name, reason in reasons.items())
+    return raw, sorted(faults, key=lambda fault: fault.line)
 
 
 def _syntax_error(text: str, error: str) -> Fault:
@@ -79,11 +80,9 @@ def _syntax_error(text: str, error: str) -> Fault:
 
 def parse_valid_settings(text: str) -> Config:
     """Return the valid settings of a text that may have errors, for reporting what an edit changed."""
-    try:
-        raw = load_toml(text)
-    except ValueError:
-        return Config()
-    return msgspec.convert({name: value for name, value in raw.items() if setting_error(name, value) is None}, Config)
+    raw, faults = _read(text)
+    invalid = {fault.setting for fault in faults}
+    return msgspec.convert({name: value for name, value in raw.items() if name not in invalid}, Config)
 
 
 def parsed_value(name: str, text: str) -> Any:
@@ -172,9 +171,11 @@ def update_config_text(text: str, values: Mapping[str, Any]) -> str:
 
     Raises ConfigError if the text is invalid or cannot be edited safely.
     """
-    wanted = msgspec.structs.replace(parse_config(text), **values)
+    before = parse_config_text(text)
+    wanted = msgspec.structs.replace(before.config, **values)
     for name, value in values.items():
-        text = _set_value(text, name, value)
+        if name not in before.named or value != getattr(before.config, name):
+            text = _set_value(text, name, value)
     try:
         done = parse_config(text) == wanted
     except ConfigError:

@@ -10,7 +10,6 @@ from itertools import permutations
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol
 
-from meshnode.api.views.common import Status
 from meshnode.errors import BehindError, ClosedError, NotFoundError, UsageError
 from meshnode.home.config import Config, with_settings
 from meshnode.home.config_file import change_settings
@@ -152,7 +151,7 @@ class Cluster[N]:
         Devices move to their new `sides` only while offline, or events could cross an old and a new connection.
         """
         self._open_folder()  # raises if the mesh is closed
-        online = [device for device in devices if (await self._status(device)).online]
+        online = [device for device in devices if await self._runner.call(device.node, _is_online)]
         for device in online:
             await self._runner.call(device.node, partial(Node.set_online, online=False))
         for device in devices:
@@ -161,7 +160,9 @@ class Cluster[N]:
             await self._runner.call(device.node, partial(Node.set_config, values={"peers": peers}))
         for device in online:
             await self._runner.call(device.node, partial(Node.set_online, online=True))
-            device.port = (await self._status(device)).port or device.port  # another program may have taken the port
+            device.port = (
+                await self._runner.call(device.node, _port) or device.port
+            )  # another program may have it now
 
     async def _addresses_in_mesh_of(self, device: _Device[N]) -> list[str]:
         """Return the addresses of the nodes in this device's mesh. A node that was added unpaired has its own mesh."""
@@ -171,9 +172,6 @@ class Cluster[N]:
     async def _identity(self, device: _Device[N]) -> _Identity:
         """Read a node's identity, which a join can change. Its whole status would take many times as long."""
         return await self._runner.call(device.node, lambda node: node.storage.read(_read_identity))
-
-    async def _status(self, device: _Device[N]) -> Status:
-        return await self._runner.call(device.node, Node.status)
 
     def _device_of(self, node: N) -> _Device[N]:
         for device in self._devices:
@@ -190,6 +188,15 @@ class Cluster[N]:
 
 def _read_identity(tx: Tx) -> _Identity:
     return _Identity(meta.read_bytes(tx, meta.MESH_ID), site_text(meta.read_bytes(tx, meta.SITE)))
+
+
+async def _is_online(node: Node) -> bool:
+    node.refuse_ended()
+    return node._mesh.is_online
+
+
+async def _port(node: Node) -> int:
+    return node._mesh.port
 
 
 async def _wait_for_peer(node: Node, *, site: str, name: str, deadline: float) -> None:

@@ -105,7 +105,7 @@ class PeerDiscovery:
 
     @property
     def selection(self) -> Selection:
-        return select_interfaces(self._config) if self._discovery is None else self._discovery.selection
+        return self._scan() if self._discovery is None else self._discovery.selection
 
     async def look(self, seconds: float) -> DiscoverySnapshot:
         if self._discovery is not None:

@@ -8,7 +8,7 @@ import asyncio
 import secrets
 from collections.abc import Collection, Hashable, Sequence
 from enum import IntEnum
-from functools import partial
+from functools import lru_cache, partial
 from typing import NamedTuple
 
 import msgspec
@@ -349,6 +349,7 @@ def _is_erased(tx: Tx, entry: TableEntry) -> bool:
     return entry.forgotten or any(gap.reason == history_gaps.EVICTED_ALL for gap in history_gaps.of_table(tx, entry))
 
 
+@lru_cache(maxsize=COMPARED_COLUMNS)
 def _column_shape(column: Column) -> bytes:
     """Hash a column's definition. Two devices compare a column's values only if this is equal."""
     return shape_digest([column.name, column.affinity.value, column.strict, sorted(column.former_names)])

@@ -1,7 +1,7 @@
 """The write connection: one per node, used by one thread, with one transaction per batch of work."""
 
 import traceback
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,12 +26,13 @@ from meshnode.util.file_guard import FileGuard, LockFiles, no_locks
 Fault = Callable[[str], None]
 """A fault injection hook, called before each statement or named step. Tests raise from it to simulate a crash."""
 
-STATEMENT_CACHE = 512  # prepared statements cached by the write connection
+_STATEMENT_CACHE = 512  # prepared statements kept by each connection; one status alone runs over a hundred
 _SQLITE_BUSY = 5
 _BEGIN_ATTEMPTS = 100  # one fails only if the write lock is dropped in the instant after BEGIN
 CACHE_KIB = 20 * 1024  # page cache; a batch of scattered rows overflows SQLite's default of 2 MiB
 BUSY_MS = 10_000  # milliseconds to wait for another process's write transaction
 
+_PER_SCHEMA = f"{__name__}.per_schema"  # its entry in `Tx.cache`
 _PROGRESS_STEPS = 1000  # SQLite VM steps between calls of a progress handler
 
 GUARD_PREFIX = "meshnode_guard_"  # of the triggers in store/tables/write_guards.py
@@ -66,6 +67,7 @@ def read_text(data: bytes) -> str | UnreadableText:
 
 def open_connection(sqlite: ModuleType, target: str, key: bytes | None, **options: Any) -> Any:
     """Open a connection with explicit transactions, for one thread at a time."""
+    options.setdefault("cached_statements", _STATEMENT_CACHE)
     connection = connect(sqlite, target, key, isolation_level=None, check_same_thread=False, **options)
     connection.text_factory = read_text
     connection.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
@@ -91,14 +93,18 @@ class Tx:
         "files_touched",
         "log_touched",
         "manifest_touched",
+        "only_reads",
         "queries",
         "status_touched",
     )
 
-    def __init__(self, connection: Any, fault: Fault, queries: QueryCache | None = None) -> None:
+    def __init__(
+        self, connection: Any, fault: Fault, queries: QueryCache | None = None, *, only_reads: bool = False
+    ) -> None:
         self._connection = connection
         self._fault = fault
         self.queries = queries  # only write transactions have one
+        self.only_reads = only_reads  # so it sees only what has been committed
         self.cache: dict[str, Any] = {}  # a reader keeps it between snapshots, so entries may be outdated
         self.adopted: frozenset[int] = frozenset()  # the tables that an adopted file shows
         self.blobs_touched = False  # whether the blobs to download or to serve may have changed
@@ -211,6 +217,22 @@ def fetch_cached(tx: Queryable, query: str, parameters: Parameters = ()) -> Rows
     return rows
 
 
+def per_schema[T](tx: Tx, key: Hashable, read: Callable[[], T]) -> T:
+    """Return what `read` finds out about the SQL schema, from memory if a reader has asked since it last changed.
+
+    A writer always reads: after a rollback, it may give the same schema version to another schema.
+    """
+    if not tx.only_reads:
+        return read()
+    (version,) = tx.execute("PRAGMA main.schema_version").fetchone()
+    known_version, known = tx.cache.get(_PER_SCHEMA, (None, {}))
+    if version != known_version:
+        tx.cache[_PER_SCHEMA] = version, (known := {})
+    if key not in known:
+        known[key] = read()
+    return cast("T", known[key])
+
+
 class Database:
     """The write connection, using WAL and `synchronous=FULL` so that every ack follows an fsync (protocol §8).
 
@@ -242,7 +264,7 @@ class Database:
         self.total_changes = 0
         self._fault = fault
         try:
-            self._connection = open_connection(sqlite, str(path), key, cached_statements=STATEMENT_CACHE)
+            self._connection = open_connection(sqlite, str(path), key)
             self._connection.execute("PRAGMA journal_mode = WAL")
             self._connection.execute("PRAGMA synchronous = FULL")
             self._connection.execute(f"PRAGMA cache_size = -{CACHE_KIB}")

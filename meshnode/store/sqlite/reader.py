@@ -12,7 +12,6 @@ from meshnode.store.sqlite.connection import copy_pages, map_sqlite_error, unrea
 from meshnode.store.sqlite.database import Tx, no_fault, open_connection
 from meshnode.util.sqlite_uri import sqlite_uri
 
-STATEMENT_CACHE = 64
 # Authorizer return codes and action codes (https://www.sqlite.org/c3ref/c_alter_table.html).
 _OK, _DENY = 0, 1
 _PRAGMA = 19
@@ -32,7 +31,7 @@ class _Snapshot:
 
     def __init__(self, connection: Any, path: Path, sqlite: ModuleType) -> None:
         self._connection, self._path, self._sqlite = connection, path, sqlite
-        self._tx = Tx(connection, no_fault)
+        self._tx = Tx(connection, no_fault, only_reads=True)
 
     def __enter__(self) -> Tx:
         try:
@@ -79,7 +78,7 @@ class Reader:
         self._key = key
         try:
             uri = sqlite_uri(path, mode, immutable=immutable)
-            self._connection = open_connection(sqlite, uri, key, uri=True, cached_statements=STATEMENT_CACHE)
+            self._connection = open_connection(sqlite, uri, key, uri=True)
             define_collations(self._connection, collations or {})
             if prepare:
                 self._prepare(prepare)

@@ -35,7 +35,7 @@ _decode = msgspec.msgpack.Decoder(Catalog).decode
 
 
 def read_now(tx: Tx) -> Catalog:
-    found = tx.execute(
+    found = tx.fetch_all(
         "SELECT rowid, CASE WHEN type = 'table' AND rootpage = 0 THEN 'virtual' ELSE type END, name, tbl_name, sql "
         "FROM main.sqlite_master WHERE name NOT LIKE 'sqlite#_%' ESCAPE '#'"
     )

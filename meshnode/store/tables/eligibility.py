@@ -1,6 +1,7 @@
 """Check that a table can be replicated: at registration, at startup and after each schema change (protocol §5)."""
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any, NamedTuple, NoReturn
 
 from msgspec.structs import replace
@@ -9,7 +10,7 @@ from meshnode.errors import RegistrationError
 from meshnode.limits import KEY_COLUMNS, NAME_BYTES
 from meshnode.model.sql_tokens import has_keyword
 from meshnode.model.tokens import plain_name
-from meshnode.store.sqlite.database import GUARD_PREFIX, Tx, UnreadableText
+from meshnode.store.sqlite.database import GUARD_PREFIX, Tx, UnreadableText, per_schema
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import declared_rules, renames, shapes
 from meshnode.store.tables.affinity import affinity_of
@@ -41,6 +42,21 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
 
     `own_numbers` allows an INTEGER PRIMARY KEY: the application promises numbers that are unique across devices.
     """
+    read = partial(_read_schema, tx, entry, own_numbers=own_numbers)
+    table, names = per_schema(tx, (__name__, entry.text, entry.name, own_numbers), read)
+    renamed = renames.read(tx, entry.no)
+    aliases = renames.aliases(renamed, names)  # other names by which events may set a column
+    rules = declared_rules.in_effect(tx, entry.no, aliases)
+    columns = {
+        name: replace(column, former_names=renames.former_names(renamed, name, aliases)) if aliases else column
+        for name, column in table.columns.items()
+    }
+    merge_rules = {name: rules[name] for name in columns if name in rules}
+    return replace(table, no=entry.no or 0, columns=columns, aliases=aliases, merge_rules=merge_rules)
+
+
+def _read_schema(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> tuple[ReplicatedTable, set[str]]:
+    """Return what the SQL schema says about a table, and the names of all its columns. Raises RegistrationError."""
     strict = _is_strict_table(tx, entry)
     described, key_rows = _read_columns(tx, entry)
     fault = next(_faults(tx, entry, described, key_rows, own_numbers=own_numbers), None)
@@ -48,15 +64,8 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
         raise RegistrationError(fault)
     key = tuple(column_of(row, strict=strict) for row in key_rows)
     value_columns = [column_of(row, strict=strict) for row in described if not (row.key_index or row.generated)]
-    renamed = renames.read(tx, entry.no)
-    aliases = renames.aliases(renamed, {row.name for row in described})  # other names by which events may set a column
-    if aliases:
-        value_columns = [
-            replace(each, former_names=renames.former_names(renamed, each.name, aliases)) for each in value_columns
-        ]
-    rules = declared_rules.in_effect(tx, entry.no, aliases)
-    return ReplicatedTable(
-        no=entry.no or 0,
+    table = ReplicatedTable(
+        no=0,
         text=entry.text,
         quoted="main." + quote(entry.text),
         key=key,
@@ -68,9 +77,8 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
         has_triggers=_has_triggers(tx, entry.text),
         key_names=frozenset(column.name for column in key),
         shows_defaults=tuple(column.name for column in value_columns if column.shows_default),
-        aliases=aliases,
-        merge_rules={column.name: rules[column.name] for column in value_columns if column.name in rules},
     )
+    return table, {row.name for row in described}
 
 
 def _read_columns(tx: Tx, entry: TableEntry) -> tuple[list[_ColumnInfo], list[_ColumnInfo]]:

@@ -64,7 +64,7 @@ def is_schema_object(values: Any) -> bool:
 
 def read_manifest(tx: Tx) -> Manifest:
     """Collect the manifest from a database, leaving out damaged records and schema rows."""
-    objects = tx.execute("SELECT type, name, tbl_name, rootpage, sql FROM main.sqlite_master ORDER BY rowid").fetchall()
+    objects = tx.fetch_all("SELECT type, name, tbl_name, rootpage, sql FROM main.sqlite_master ORDER BY rowid")
     files = [
         {"no": file.no, "path": file.path, "options": msgspec.msgpack.encode(file.options)}
         for file in adopted_files.read_all(tx)  # without the released ones, which a rebuild must not adopt again

@@ -166,6 +166,7 @@ class Follower:
         self.is_closing = False  # the node is, so rounds still sign a last save, but leave long work for later
         self._has_stopped_signing = False
         self._synced_version: tuple[int, ...] | None = None  # the store's version, if the last round left no work
+        self._checked_writes = -1  # `_store_writes` when the last thorough round began
         self._closed = False
         self._linger_until = 0.0
         self._backlog_until = math.inf
@@ -182,7 +183,7 @@ class Follower:
         """Run one round for a caller. An unexpected exception is its result, and the background task tries again."""
         before = self.last_step
         try:
-            return await self._run_round(thorough=thorough)
+            return await self._run_round(thorough=thorough and self._has_unchecked_writes)
         except Exception as error:
             if (step := _failed(error)) != before:
                 log_failure(_WORK, error, database=str(self.path))
@@ -205,6 +206,8 @@ class Follower:
             version = self.host.store_version()
             store_unchanged = version == self._synced_version and not thorough
             self._synced_version = None
+            if not store_unchanged:
+                self._checked_writes = self._store_writes
             if self._shared.block is not None:
                 step = Step.waiting(Wait.MIGRATION)
             else:
@@ -395,13 +398,12 @@ class Follower:
 
     async def _follow(self, watch: DatabaseWatch, wake: asyncio.Event) -> None:
         """Run a round after every change, and then at growing intervals in case a commit was not visible yet."""
-        polls, thorough, checked_writes = 0, True, 0
+        polls, thorough = 0, True
         is_only_write = False  # the file has been written once since it was last quiet
         was_checkout = False
         while True:
             seen = self._observe(watch)
             signed_before, checkouts_before, grouped_before = self.copy.signed, self.copy.checkouts, self.copy.grouped
-            checked_writes = self._store_writes if thorough else checked_writes
             begun = time.monotonic()
             end_reading = self._readings.begin(watch.stamp())
             step = await self._run_round(thorough=thorough, may_linger=True)
@@ -428,13 +430,13 @@ class Follower:
             is_done = step == Step() and self.copy.session.state.captured_to <= NOTES_KEPT
             wait = partial(self._wait, watch, wake, seen)
             is_idle = is_done and poll_s >= _SETTLED_S
-            if await (self._wait_idle(wait, checked_writes, poll_s) if is_idle else wait(min(poll_s, _IDLE_S))):
+            if await (self._wait_idle(wait, poll_s) if is_idle else wait(min(poll_s, _IDLE_S))):
                 is_only_write = polls >= _QUIET_POLLS
                 polls = 0
                 thorough = False
             else:  # a timeout; after a long one, also look for changes to the store that wake no follower
                 polls += 1
-                thorough = poll_s >= CAPTURE_RETRY_S and not (is_done and self._store_writes == checked_writes)
+                thorough = poll_s >= CAPTURE_RETRY_S and (self._has_unchecked_writes or not is_done)
 
     async def _search_for_blob_writes(self) -> None:
         """Search the file some time after each round. A note that this adds starts the next round."""
@@ -463,7 +465,7 @@ class Follower:
             poll_s = min(poll_s, left_s + _CLOCK_TICK_S)  # that round closes the file
         return min(poll_s, CAPTURE_RETRY_S) if uncertain and step != Step() else poll_s
 
-    async def _wait_idle(self, wait: Callable[[float], Awaitable[bool]], checked_writes: int, poll_s: float) -> bool:
+    async def _wait_idle(self, wait: Callable[[float], Awaitable[bool]], poll_s: float) -> bool:
         """Wait for `poll_s` while the store has no write since the last thorough round, so that disks can sleep.
 
         Opening the file would create its WAL. After a write, time out once the store has settled, or `_IDLE_S` is over.
@@ -471,13 +473,18 @@ class Follower:
         begun, writes = time.monotonic(), self._store_writes
         while not await wait(_SETTLED_S):
             before, writes, waited_s = writes, self._store_writes, time.monotonic() - begun
-            if waited_s >= poll_s or (writes != checked_writes and (writes == before or waited_s >= _IDLE_S)):
+            if waited_s >= poll_s or (self._has_unchecked_writes and (writes == before or waited_s >= _IDLE_S)):
                 return False
         return True
 
     @property
     def _store_writes(self) -> int:
         return self._runtime.storage.engine.context.db.total_changes
+
+    @property
+    def _has_unchecked_writes(self) -> bool:
+        """Whether anything has been written to the store since the last thorough round began."""
+        return self._store_writes != self._checked_writes
 
     async def _wait(self, watch: DatabaseWatch, wake: asyncio.Event, seen: object, seconds: float) -> bool:
         """Wait until the file or the store differs from `seen`, and return False if neither does in time."""
