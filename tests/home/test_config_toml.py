@@ -98,6 +98,11 @@ def test_a_change_touches_nothing_else(before: str, values: dict[str, Any], afte
     assert update_config_text(before, values) == after
 
 
+def test_a_value_that_is_set_again_keeps_its_spelling():
+    text = "name = 'desk'\nport = 4_747\n"
+    assert update_config_text(text, {"name": "desk", "port": 4747}) == text
+
+
 def test_invalid_text_is_not_edited() -> None:
     with pytest.raises(ConfigError, match="line 2: port is set twice"):
         update_config_text("port = 1\nport = 2\n", {"port": 3})

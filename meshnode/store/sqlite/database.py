@@ -26,7 +26,7 @@ from meshnode.util.file_guard import FileGuard, LockFiles, no_locks
 Fault = Callable[[str], None]
 """A fault injection hook, called before each statement or named step. Tests raise from it to simulate a crash."""
 
-_STATEMENT_CACHE = 512  # prepared statements kept by each connection; one status alone runs over a hundred
+_STATEMENT_CACHE = 512  # prepared statements kept by each connection
 _SQLITE_BUSY = 5
 _BEGIN_ATTEMPTS = 100  # one fails only if the write lock is dropped in the instant after BEGIN
 CACHE_KIB = 20 * 1024  # page cache; a batch of scattered rows overflows SQLite's default of 2 MiB

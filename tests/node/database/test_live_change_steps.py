@@ -6,6 +6,7 @@ from contextlib import closing
 
 import pytest
 from support.own_database import ENTRIES, insert, memos, sql
+from support.waiting import eventually
 
 from meshnode import Node
 from meshnode.app_files.adoption.rounds.working_copy import WorkingCopy
@@ -87,3 +88,20 @@ async def test_a_change_to_a_database(tmp_path, monkeypatch):
     assert steps["rounds"] <= 5  # two do the work, and three look for a commit that was not visible yet
     assert steps["reads"] == 0
     assert steps["turns"] <= 64
+
+
+async def test_a_file_that_is_current_is_checked_without_a_transaction(tmp_path):
+    async with LocalMesh("a") as mesh:
+        (node,) = mesh
+        db = await node.database(tmp_path / "app.db")
+        async with db.migration():
+            sql(db, ENTRIES)
+
+        async def needs_no_transaction():
+            before = node.storage.engine.context.commits
+            await node.activity()
+            return node.storage.engine.context.commits == before
+
+        await eventually(needs_no_transaction)
+        sql(db, insert("first"))
+        assert len((await node.activity()).transactions) == 1

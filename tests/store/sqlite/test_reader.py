@@ -11,7 +11,7 @@ from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, StoreError, UsageError
 from meshnode.store.sqlite.reader import Reader
-from meshnode.store.tables import queries
+from meshnode.store.tables import eligibility, queries
 from meshnode.store.tables.queries import Table
 
 
@@ -82,3 +82,24 @@ def test_a_value_without_cbor_form_does_not_break_the_digest(tmp_path: Path) -> 
     bench.deliver([bench.event(2, 1, {"id": "x"}, {"a": "9e999"})])
     assert bench.get({"id": "x"}) == {"a": "Infinity"}
     assert bench.digest()[1] == 1
+
+
+def test_a_reader_inspects_a_table_again_only_after_a_schema_change(tmp_path, monkeypatch):
+    def columns():
+        with reader.snapshot() as tx:
+            ((_, table),) = queries.registered_tables(tx)
+        return table if isinstance(table, str) else list(table.columns)
+
+    bench = _bench(tmp_path)
+    with closing(Reader(bench.path, sqlite=sqlite3)) as reader, closing(sqlite3.connect(bench.path)) as other:
+        before = columns()
+        bench.engine.write([LocalChange("main", "t", {"id": 9}, {"a": 9})])
+        with monkeypatch.context() as patch:
+            patch.delattr(eligibility, "_read_columns")
+            assert columns() == before
+        other.execute("ALTER TABLE t ADD COLUMN added")
+        assert columns() == [*before, "added"]
+        other.execute("CREATE UNIQUE INDEX by_a ON t (a)")
+        assert "is UNIQUE" in columns()
+        other.execute("DROP INDEX by_a")
+        assert columns() == [*before, "added"]

@@ -180,7 +180,10 @@ class Follower:
         self._is_followed = False  # otherwise nothing would close the file when the node stops
 
     async def step(self, *, thorough: bool = True) -> Step:
-        """Run one round for a caller. An unexpected exception is its result, and the background task tries again."""
+        """Run one round for a caller. An unexpected exception is its result, and the background task tries again.
+
+        A thorough round is not repeated until something has been written to the store.
+        """
         before = self.last_step
         try:
             return await self._run_round(thorough=thorough and self._has_unchecked_writes)
