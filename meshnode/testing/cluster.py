@@ -160,9 +160,7 @@ class Cluster[N]:
             await self._runner.call(device.node, partial(Node.set_config, values={"peers": peers}))
         for device in online:
             await self._runner.call(device.node, partial(Node.set_online, online=True))
-            device.port = (
-                await self._runner.call(device.node, _port) or device.port
-            )  # another program may have it now
+            device.port = await self._runner.call(device.node, _port) or device.port  # another program may have it now
 
     async def _addresses_in_mesh_of(self, device: _Device[N]) -> list[str]:
         """Return the addresses of the nodes in this device's mesh. A node that was added unpaired has its own mesh."""
