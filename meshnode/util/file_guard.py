@@ -3,7 +3,6 @@
 SQLite keeps committing to an unlinked WAL without an error, and those commits vanish with the process.
 """
 
-import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -42,21 +41,21 @@ class FileGuard:
     """The files that one connection has open, and the locks on them."""
 
     def __init__(self, database: Path, lock_files: LockFiles = no_locks) -> None:
-        resolved = database.resolve()  # as SQLite does to name the WAL
-        # Strings, because each commit checks every file twice, and a `Path` would double the cost.
-        paths = self._database, self._wal, _ = str(resolved), f"{resolved}-wal", f"{resolved}-shm"
+        self._database = database.resolve()  # as SQLite does to name the WAL
+        self._wal = Path(f"{self._database}-wal")
+        paths = (self._database, self._wal, Path(f"{self._database}-shm"))
         self.database_bytes = 0  # the size of the database file at the last check
         self._files = {path: file_id for path in paths if (file_id := self._check(path))}
-        self._locks = lock_files(resolved)
+        self._locks = lock_files(self._database)
         self._closed = False
         for file_id in self._files.values():
             _open_files.setdefault(file_id, self)
 
-    def displaced(self) -> str | None:
+    def displaced(self) -> Path | None:
         """Return a path that no longer names the file that the connection has open, or None."""
         return next((name for name, opened in self._files.items() if self._check(name) != opened), None)
 
-    def _check(self, path: str) -> _FileId | None:
+    def _check(self, path: Path) -> _FileId | None:
         file_id, size = _id_and_size(path)
         if path is self._database:
             self.database_bytes = size
@@ -67,7 +66,7 @@ class FileGuard:
         displaced = self.displaced()
         if displaced == self._wal:  # a reader recreates it empty, and only a writer fills it
             with suppress(OSError):
-                return os.path.getsize(self._wal) == 0
+                return self._wal.stat().st_size == 0
         return displaced in (self._database, self._wal)
 
     def lock_writer(self) -> bool:
@@ -93,9 +92,9 @@ def is_open_database(path: Path) -> bool:
     return _id_and_size(path)[0] in _open_files
 
 
-def _id_and_size(path: Path | str) -> tuple[_FileId | None, int]:
+def _id_and_size(path: Path) -> tuple[_FileId | None, int]:
     try:
-        status = os.stat(path)
+        status = path.stat()
     except OSError:
         return None, 0
     return (status.st_dev, status.st_ino), status.st_size
