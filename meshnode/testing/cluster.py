@@ -157,7 +157,7 @@ class Cluster[N]:
         for device in devices:
             device.side = (sides or {}).get(device.name, device.side)
             peers = [each for each in await self._addresses_in_mesh_of(device) if each != _address(device)]
-            await self._runner.call(device.node, partial(Node.set_config, values={"peers": peers}))
+            await self._runner.call(device.node, partial(_set_peers, peers=peers))
         for device in online:
             await self._runner.call(device.node, partial(Node.set_online, online=True))
             device.port = await self._runner.call(device.node, _port) or device.port  # another program may have it now
@@ -195,6 +195,11 @@ async def _is_online(node: Node) -> bool:
 
 async def _port(node: Node) -> int:
     return node._mesh.port
+
+
+async def _set_peers(node: Node, *, peers: list[str]) -> None:
+    if node._mesh.config.peers != peers:
+        await node.set_config({"peers": peers})
 
 
 async def _wait_for_peer(node: Node, *, site: str, name: str, deadline: float) -> None:

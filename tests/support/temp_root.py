@@ -1,4 +1,4 @@
-"""A pytest plugin that puts `tmp_path` in a folder with a short path, in memory if possible.
+"""A pytest plugin that gives `tmp_path` a short path, and keeps it and other temporary files in memory if possible.
 
 pytest's default path contains the user name and a run number. If it is too long for a Unix socket, nodes fall back to
 a TCP port, and tests that open the control socket or run a node in another network namespace fail.
@@ -25,8 +25,11 @@ def memory_is_usable() -> bool:
 
 @pytest.hookimpl(tryfirst=True)  # before pytest reads the option
 def pytest_configure(config: pytest.Config) -> None:
+    folder = "/tmp"
+    if memory_is_usable():
+        folder = tempfile.tempdir = MEMORY  # `LocalMesh` has its homes there, and would sync every commit to the disk
     if config.option.basetemp is None and os.name == "posix":
-        base = tempfile.mkdtemp(prefix="mn", dir=MEMORY if memory_is_usable() else "/tmp")
+        base = tempfile.mkdtemp(prefix="mn", dir=folder)
         config.option.basetemp = config.stash[BASE] = base
 
 
