@@ -1,10 +1,13 @@
 """Some scenarios of the simulator, and the planted faults that it must catch."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
+from support.waiting import PATIENCE_S
 
 from meshnode.app_files.whole_files import replacement, snapshots, state, status
 from meshnode.model.notice_kinds import NEWER_VERSION
-from sim.turns.run import Scenario, run
+from sim.turns.run import Process, Scenario, run
 
 pytestmark = pytest.mark.needs("linux")  # for file leases
 
@@ -12,6 +15,18 @@ COMMIT = Scenario("read-open", "commit", within="take_unit")
 HALF = Scenario("read-open", "begin", "memory", within="_copy_all")
 RACE = Scenario("replace", "commit", within="install")
 MIXTURE = Scenario("replace", "crash-and-commit", files=3, within="_write")
+
+
+def test_two_threads_may_wait_for_one_reply(tmp_path):
+    application = Process("delete", [tmp_path / "app.db"])
+    with application.child, ThreadPoolExecutor() as threads, application.child.stdin:  # closing it ends a hang
+        for _ in range(200):
+            application.running = "close"
+            waiting = [threads.submit(application.proceed) for _ in range(2)]
+            print("close", file=application.child.stdin, flush=True)
+            for each in waiting:
+                each.result(PATIENCE_S)
+            assert application.replies.popitem() == ("close", "ok")
 
 
 async def test_commits_while_the_node_reads(tmp_path):
