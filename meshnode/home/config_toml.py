@@ -80,9 +80,11 @@ def _syntax_error(text: str, error: str) -> Fault:
 
 def parse_valid_settings(text: str) -> Config:
     """Return the valid settings of a text that may have errors, for reporting what an edit changed."""
-    raw, faults = _read(text)
-    invalid = {fault.setting for fault in faults}
-    return msgspec.convert({name: value for name, value in raw.items() if name not in invalid}, Config)
+    try:
+        raw = load_toml(text)
+    except ValueError:
+        return Config()
+    return msgspec.convert({name: value for name, value in raw.items() if setting_error(name, value) is None}, Config)
 
 
 def parsed_value(name: str, text: str) -> Any:

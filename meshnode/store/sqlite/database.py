@@ -1,7 +1,7 @@
 """The write connection: one per node, used by one thread, with one transaction per batch of work."""
 
 import traceback
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -32,7 +32,6 @@ _BEGIN_ATTEMPTS = 100  # one fails only if the write lock is dropped in the inst
 CACHE_KIB = 20 * 1024  # page cache; a batch of scattered rows overflows SQLite's default of 2 MiB
 BUSY_MS = 10_000  # milliseconds to wait for another process's write transaction
 
-_PER_SCHEMA = f"{__name__}.per_schema"  # its entry in `Tx.cache`
 _PROGRESS_STEPS = 1000  # SQLite VM steps between calls of a progress handler
 
 GUARD_PREFIX = "meshnode_guard_"  # of the triggers in store/tables/write_guards.py
@@ -67,8 +66,15 @@ def read_text(data: bytes) -> str | UnreadableText:
 
 def open_connection(sqlite: ModuleType, target: str, key: bytes | None, **options: Any) -> Any:
     """Open a connection with explicit transactions, for one thread at a time."""
-    options.setdefault("cached_statements", _STATEMENT_CACHE)
-    connection = connect(sqlite, target, key, isolation_level=None, check_same_thread=False, **options)
+    connection = connect(
+        sqlite,
+        target,
+        key,
+        isolation_level=None,
+        check_same_thread=False,
+        cached_statements=_STATEMENT_CACHE,
+        **options,
+    )
     connection.text_factory = read_text
     connection.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
     return connection
@@ -215,22 +221,6 @@ def fetch_cached(tx: Queryable, query: str, parameters: Parameters = ()) -> Rows
         if cache is not None:
             cache.store(query, {parameters: rows})
     return rows
-
-
-def per_schema[T](tx: Tx, key: Hashable, read: Callable[[], T]) -> T:
-    """Return what `read` finds out about the SQL schema, from memory if a reader has asked since it last changed.
-
-    A writer always reads: after a rollback, it may give the same schema version to another schema.
-    """
-    if not tx.only_reads:
-        return read()
-    (version,) = tx.execute("PRAGMA main.schema_version").fetchone()
-    known_version, known = tx.cache.get(_PER_SCHEMA, (None, {}))
-    if version != known_version:
-        tx.cache[_PER_SCHEMA] = version, (known := {})
-    if key not in known:
-        known[key] = read()
-    return cast("T", known[key])
 
 
 class Database:

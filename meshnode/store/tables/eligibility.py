@@ -1,7 +1,6 @@
 """Check that a table can be replicated: at registration, at startup and after each schema change (protocol §5)."""
 
 from collections.abc import Iterable, Iterator, Sequence
-from functools import partial
 from typing import Any, NamedTuple, NoReturn
 
 from msgspec.structs import replace
@@ -10,9 +9,9 @@ from meshnode.errors import RegistrationError
 from meshnode.limits import KEY_COLUMNS, NAME_BYTES
 from meshnode.model.sql_tokens import has_keyword
 from meshnode.model.tokens import plain_name
-from meshnode.store.sqlite.database import GUARD_PREFIX, Tx, UnreadableText, per_schema
+from meshnode.store.sqlite.database import GUARD_PREFIX, Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import declared_rules, renames, shapes
+from meshnode.store.tables import catalog, declared_rules, renames, shapes
 from meshnode.store.tables.affinity import affinity_of
 from meshnode.store.tables.conversion import convert_default
 from meshnode.store.tables.definition import Column, ReplicatedTable, quote
@@ -42,8 +41,7 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
 
     `own_numbers` allows an INTEGER PRIMARY KEY: the application promises numbers that are unique across devices.
     """
-    read = partial(_read_schema, tx, entry, own_numbers=own_numbers)
-    table, names = per_schema(tx, (__name__, entry.text, entry.name, own_numbers), read)
+    table, names = _cached_schema(tx, entry, own_numbers=own_numbers)
     renamed = renames.read(tx, entry.no)
     aliases = renames.aliases(renamed, names)  # other names by which events may set a column
     rules = declared_rules.in_effect(tx, entry.no, aliases)
@@ -53,6 +51,23 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
     }
     merge_rules = {name: rules[name] for name in columns if name in rules}
     return replace(table, no=entry.no or 0, columns=columns, aliases=aliases, merge_rules=merge_rules)
+
+
+def _cached_schema(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> tuple[ReplicatedTable, set[str]]:
+    """Return `_read_schema`, from memory if a reader has asked since the schema last changed.
+
+    A writer always reads: after a rollback, it may give the same schema version to another schema.
+    """
+    if not tx.only_reads:
+        return _read_schema(tx, entry, own_numbers=own_numbers)
+    version, key = catalog.version_now(tx), (entry.text, entry.name, own_numbers)
+    cached: dict[object, tuple[ReplicatedTable, set[str]]]
+    cached_version, cached = tx.cache.get(__name__, (None, {}))
+    if version != cached_version:
+        tx.cache[__name__] = version, (cached := {})
+    if key not in cached:
+        cached[key] = _read_schema(tx, entry, own_numbers=own_numbers)
+    return cached[key]
 
 
 def _read_schema(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> tuple[ReplicatedTable, set[str]]:

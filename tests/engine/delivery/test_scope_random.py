@@ -16,7 +16,6 @@ from meshnode.sync.sender import WATERMARKS_MS
 pytestmark = pytest.mark.slow
 
 SCOPES = (Scope(), Scope(("*.*", "!main.notes")))
-MEMORY = Path("/dev/shm")  # used if it exists, because each case creates databases
 STEPS = st.one_of(st.integers(0, 30), st.just(1_000))
 ROUNDS = st.tuples(st.integers(0, 1), st.integers(0, 2), STEPS, st.integers(0, 3_000))
 
@@ -76,7 +75,7 @@ class Pair:
 @settings(max_examples=40, deadline=None, derandomize=True)
 @given(st.lists(ROUNDS, min_size=2, max_size=6))
 def test_no_watermark_passes_events_that_a_narrower_scope_skipped(rounds: list[tuple[int, int, int, int]]) -> None:
-    with tempfile.TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as folder:
+    with tempfile.TemporaryDirectory() as folder:
         pair = Pair(Path(folder))
         for each in rounds:
             pair.go_round(*each)
