@@ -74,7 +74,9 @@ def test_a_device_merges_into_another_mesh(browser, desk, lap, caplog):
 def test_joining_works_without_javascript(browser, desk, lap):
     with join_page(browser, lap, java_script_enabled=False) as page:
         enter_invite(page, desk.do(invite(desk.node)))
-        wait_until(lambda: page.reload() and page.get_by_text("has joined the mesh of desk").is_visible())
+        joined = page.get_by_text("has joined the mesh of desk")
+        expect(page.locator("#joining-progress").or_(joined)).to_be_visible()  # a reload fails while the form is sent
+        wait_until(lambda: page.reload() and joined.is_visible())
 
 
 def test_digits_that_do_not_match_join_nothing(browser, desk, lap):
