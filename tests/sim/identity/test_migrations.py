@@ -168,3 +168,13 @@ def test_a_child_does_not_join_a_row_of_a_table_that_a_user_has_refilled_around_
             await mesh.execute(b, statement)
 
     assert play(history, schema=Schema(migrations=(("add", "labels"),))).findings == []
+
+
+def test_a_cell_that_is_cleared_just_after_an_unproven_rename_does_not_return_silently():
+    async def history(mesh):
+        _, b = await apart(mesh, "INSERT INTO lists (tag, note) VALUES (101, 'May')")
+        await actions.migrate(mesh, b, None)
+        await actions.migrate(mesh, b, None)
+        await mesh.execute(b, "UPDATE lists SET remark = NULL")
+
+    assert play(history, schema=Schema(migrations=(("rebuild", "lists"), ("rename", "lists")))).findings == []

@@ -358,10 +358,8 @@ class Capture:
             return True
         if name not in binding.added or name in binding.renamed:
             return False
-        is_watched = self._migration is not None and self._migration.watched  # then earlier edits are signed already
-        sources = [each for each in binding.lost_columns if not is_watched or each == binding.traced.get(name)]
         is_blank = value is None or same_value(value, self._table.checks.defaults.get(name))
-        return is_blank and any(not same_value(before.mesh_row.get(each), value) for each in sources)
+        return is_blank and any(not same_value(before.mesh_row.get(each), value) for each in binding.lost_columns)
 
     def _combine(self, earlier: Unsigned, changed: list[str], written: list[str], unproven: list[str]) -> Unsigned:
         """Add an update to a change that is not signed yet. A user wrote `written`, and perhaps `unproven`."""
