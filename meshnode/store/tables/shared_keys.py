@@ -38,7 +38,9 @@ def children(tx: Tx, sites: SiteNumbers, heads: RowHeads, key_names: Collection[
         return []
     by_write, undeleted = dict[Write, Child](), list[Child]()  # the latter were inserted since the last delete
     for write, named in parents.items():
-        seen = _latest_seen(tx, sites, write, by_write)
+        # A lost value travels with a delete, which has seen later rows than the one that the value was meant for.
+        is_lost = write.kind is Kind.ANNOTATION and named
+        seen = _latest_seen(tx, sites, write, [x for x in by_write if not is_lost or by_write[x].parents == named])
         if seen and (seen.kind is Kind.UPSERT or write.kind is not Kind.UPSERT):
             child = by_write[seen]
         else:  # an insert; concurrent ones under the same parents are one row

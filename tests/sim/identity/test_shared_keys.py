@@ -10,6 +10,7 @@ from sim.apps.disruptions import send_bundle
 from sim.identity import actions
 from sim.identity.histories import apart, paired
 from sim.identity.run import play
+from sim.identity.schema import Schema
 
 pytestmark = pytest.mark.slow
 
@@ -249,3 +250,22 @@ def test_deleting_a_child_that_was_only_listed_leaves_the_other_parents_child():
         assert lines(mesh) == {101: (201, "Milk", "oat")}
 
     assert play(history, "database", "counted_ids").findings == []
+
+
+def test_an_edit_that_has_lost_to_the_delete_of_another_parents_child_stays_with_its_own():
+    async def history(mesh):
+        line = "INSERT INTO lines (list, no, tag, title) VALUES (1, 1, {}, 'Milk')"
+        a, b = await apart(mesh, LIST.format(1, 101, "first"), line.format(201))
+        await write(mesh, a, "DELETE FROM lines", "DELETE FROM lists")
+        await write(mesh, a, LIST.format(1, 102, "second"), line.format(202))
+        await actions.migrate(mesh, b, None)  # which delays capture
+        await mesh.execute(b, "UPDATE lines SET note = 'fresh'")
+        await mesh.execute(a, "DELETE FROM lines")
+        await send_bundle(mesh, a, b)
+        await actions.sync(mesh, a)
+        device, conflict = next(each for each in await listed(mesh) if row_in(each[1]).value.get("note") == "fresh")
+        async with device.isolated():
+            await mesh.choose(device, conflict, row_in(conflict))
+        assert row_in(conflict).value["tag"] == 201
+
+    assert play(history, schema=Schema(migrations=(("add", "labels"),))).findings == []

@@ -99,10 +99,9 @@ class FileView:
         return {name: each for name, each in cells.items() if each and is_reference_of(name, columns)}
 
     def name_lost_parents(self, cells: Values) -> None:
-        """Add the reference `cells` of the lost foreign keys, whose ids may belong to other rows later."""
-        self._add_lost_values(
-            {name: each for name, each in cells.items() if each and is_reference_of(name, self._lost)}
-        )
+        """Add the reference `cells` of the lost foreign keys and the row's key, since other rows may get those ids."""
+        columns = {*self._lost, *self._table.key_names} if self._lost else ()
+        self._add_lost_values({name: each for name, each in cells.items() if each and is_reference_of(name, columns)})
 
     def keep_open_conflicts(self, migrated: Collection[str]) -> None:
         """Keep listing, on this device, the conflicts that signing a migration's values would end without a decision.
