@@ -58,7 +58,8 @@ class BlockingNode(BlockingTables[Node]):
         """Start a node with the arguments of `Node.open`, and return once it is running.
 
         `deliver` runs the callbacks: an executor, or a function that schedules a call, such as `CallQueue.put`. By
-        default they run in order on a dedicated thread. A node that is still open is closed when the program exits.
+        default they run in order on a dedicated thread. A node that is still open is closed when the program exits,
+        after its threads and exit handlers have finished.
         """
         node = Node.open(
             home,
@@ -83,9 +84,9 @@ class BlockingNode(BlockingTables[Node]):
         return self._node.storage
 
     def wait_closed(self) -> None:
-        """Wait until the node is closed."""
+        """Wait until the node is closed, or the main thread has ended."""
         with suppress(ClosedError):
-            self.run(Node.wait_closed)
+            self._loop.wait_for_result(self._loop.begin(self._node.wait_closed), is_endless=True)
 
     def refuse_ended(self) -> None:
         """Raise ClosedError unless the node is open."""

@@ -3,7 +3,7 @@
 import threading
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from functools import wraps
 from types import TracebackType
@@ -19,6 +19,7 @@ from meshnode.tables.typed.table_access import AccessHost
 from meshnode.tables.typed.transaction import Transaction
 from meshnode.util.loop_thread import LoopThread
 from meshnode.util.public_errors import public
+from meshnode.util.workers import Workers
 
 # These would bypass the calling thread's transaction, which the node's own check, by task, cannot see.
 _ROW_WRITES: Final = frozenset({"put", "remove", "import_rows", "import_table", "write_rows", "revert"})
@@ -28,9 +29,9 @@ class Threaded[N: AccessHost]:
     """A blocking interface to a node or attached app that runs on its own thread."""
 
     def __init__(self, node: N, loop: LoopThread, deliver: Deliver | None) -> None:
-        self._callback_executor: ThreadPoolExecutor | None = None
+        self._callback_executor: Workers | None = None
         if deliver is None:
-            deliver = self._callback_executor = ThreadPoolExecutor(1, thread_name_prefix="meshnode-callbacks")
+            deliver = self._callback_executor = Workers("meshnode-callbacks", 1)
         self._node = node
         self._loop = loop
         self._deliver = make_dispatcher(deliver)
@@ -131,8 +132,8 @@ class Threaded[N: AccessHost]:
 class BlockingIterator[T](Iterator[T]):
     """An iterator that blocks until the next item arrives.
 
-    Iterate from one thread. To stop it, call `cancel` from any thread or use it in a `with` block. If the node closes,
-    a subscription ends, and any other iterator raises ClosedError.
+    Iterate from one thread. To stop it, call `cancel` from any thread or use it in a `with` block. A subscription ends
+    when the node closes or the main thread ends. Any other iterator raises ClosedError if the node closes.
     """
 
     def __init__(self, loop: LoopThread, source: AsyncIterator[T], at_once: int, *, endless: bool = False) -> None:
@@ -183,10 +184,10 @@ class BlockingIterator[T](Iterator[T]):
             self._pending = self._loop.begin(self._next_items)
             if self._cancelled:  # just now, by another thread
                 self._pending.cancel()
-            found = self._loop.wait_for_result(self._pending)
+            found = self._loop.wait_for_result(self._pending, is_endless=self._endless)
             self._ready.extend(found)
         except ClosedError:
-            ends_with_the_node = self._endless and self._loop.closed
+            ends_with_the_node = self._endless and self._loop.is_ending
             if not (self._cancelled or ends_with_the_node):
                 raise  # part of a result must not look complete
             self._ended = True

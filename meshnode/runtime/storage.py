@@ -6,7 +6,7 @@ import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent import futures
-from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from concurrent.futures import Executor, Future
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -33,6 +33,7 @@ from meshnode.store.sqlite.writer import OWN, Job, Writer, writer_executor
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.supervisor import Supervisor, log_failure
 from meshnode.util.tasks import ChangeNotifier, call_from_thread, cancel_and_wait
+from meshnode.util.workers import Workers
 
 if TYPE_CHECKING:
     from meshnode.engine.core.context import Context
@@ -87,7 +88,7 @@ class Storage:
         self._notices = NoticeLog(time.monotonic)
         self._engine = engine
         self._reader = self.open_reader()
-        self._readers: Executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-reader")
+        self._readers: Executor = Workers("meshnode-reader", 1)
         self.pool = ReaderPool(self.open_reader)  # for slow reads, and for those on an application's thread
         self._verifiers = _verifiers() if engine is not None else None
         self._writer: Writer | None = Writer(writer_executor(), self._run_group) if engine is not None else None

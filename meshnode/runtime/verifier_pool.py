@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from concurrent.futures import Executor, Future
 from contextlib import suppress
 from pathlib import Path
 from queue import Empty, LifoQueue
@@ -27,6 +27,7 @@ from meshnode.model.event import Event, signers_untrusted
 from meshnode.runtime.verifier_worker import HEAD_BYTES, VerifyRequest, decode_results, encode
 from meshnode.util.child_processes import NO_WINDOW
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.workers import Workers
 
 MOST_PROCESSES: Final = 2  # two are enough to saturate the writer
 AGAIN_S: Final = 300.0  # delay before starting a worker after a failure
@@ -82,7 +83,7 @@ class VerifierPool:
         for slot in self._slots:
             self._free.put(slot)
         self._local_lock = threading.Lock()  # parallel threads would only contend for the GIL
-        self._threads: Executor = ThreadPoolExecutor(len(self._slots), thread_name_prefix="meshnode-verifier")
+        self._threads: Executor = Workers("meshnode-verifier", len(self._slots))
 
     @property
     def pids(self) -> list[int]:

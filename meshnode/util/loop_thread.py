@@ -5,13 +5,12 @@ it.
 """
 
 import asyncio
+import atexit
 import concurrent.futures
-import concurrent.futures.thread  # registers its exit hook, which must precede `_at_exit`
 import os
 import sys
 import threading
 import time
-import weakref
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
 from contextlib import suppress
@@ -19,10 +18,14 @@ from typing import Any
 
 from meshnode.errors import ClosedError, UsageError
 from meshnode.util.tasks import cancel_and_wait
+from meshnode.util.workers import Workers
 
 LOOK_S = 0.5  # wait interval; Windows delivers Ctrl-C only between waits
 CLOSED = "this node was closed: open its home again to continue"
+EXITING = "this node was closed because the program is exiting: register exit handlers after importing meshnode"
 EXIT_S = 10.0  # how long interpreter shutdown waits for a node to close
+
+_running: list[LoopThread] = []
 
 
 def new_loop() -> asyncio.AbstractEventLoop:
@@ -39,17 +42,24 @@ class LoopThread:
         self.on_close: Callable[[], Coroutine[Any, Any, None]] | None = None
         self._process = os.getpid()
         self._loop = new_loop()
+        self._loop.set_default_executor(Workers(f"{name}-worker"))
         self._lock = threading.Lock()
         self._closing = False
+        self._closed_text = CLOSED
         self._ended = threading.Event()
         # A daemon thread, so that the interpreter waits only for the exit hook.
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        _running.append(self)
         self._thread.start()
-        _at_exit(self)
 
     @property
     def closed(self) -> bool:
         return self._closing
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether endless waits must end. Once the main thread has ended, they would keep the program from exiting."""
+        return self._closing or not threading.main_thread().is_alive()
 
     @property
     def on_loop_thread(self) -> bool:
@@ -63,12 +73,12 @@ class LoopThread:
                 "forking, in one process only"
             )
         if self._closing:
-            raise ClosedError(CLOSED)
+            raise ClosedError(self._closed_text)
 
     def call[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         return self.wait_for_result(self.begin(work))
 
-    def wait_for_result[T](self, future: Future[T]) -> T:
+    def wait_for_result[T](self, future: Future[T], *, is_endless: bool = False) -> T:
         """Wait for a future from `begin`. Raises UsageError on the loop's thread, where it would deadlock."""
         if self.on_loop_thread:
             future.cancel()
@@ -79,7 +89,7 @@ class LoopThread:
         try:
             # Wait in short steps, so that Ctrl-C can interrupt on every platform.
             while not concurrent.futures.wait([future], timeout=LOOK_S).done:
-                if self._ended.is_set():
+                if self._ended.is_set() or (is_endless and self.is_ending):
                     future.cancel()
                     break
             return future.result()
@@ -93,7 +103,7 @@ class LoopThread:
         self.check_open()
         with self._lock:  # ensures that it is scheduled before the loop stops
             if self._closing:
-                raise ClosedError(CLOSED)
+                raise ClosedError(self._closed_text)
             return asyncio.run_coroutine_threadsafe(work(), self._loop)
 
     def close(self, seconds: float | None = None) -> None:
@@ -113,6 +123,10 @@ class LoopThread:
         while not self._ended.wait(LOOK_S) and (end is None or time.monotonic() < end):
             pass
 
+    def close_at_exit(self) -> None:
+        self._closed_text = EXITING
+        self.close(EXIT_S)
+
     async def _finish(self) -> None:
         try:
             if self.on_close is not None:
@@ -130,6 +144,7 @@ class LoopThread:
             with self._lock:
                 self._closing = True  # a call would never be answered
             self._loop.close()
+            _running.remove(self)
             self._ended.set()
 
     def _run_until_stopped(self) -> None:
@@ -143,19 +158,8 @@ async def _cancel_other_tasks() -> None:
     await cancel_and_wait(*(asyncio.all_tasks() - {asyncio.current_task()}))
 
 
-def _at_exit(loop: LoopThread) -> None:
-    """Close the loop at interpreter exit, before the executor threads that closing a node needs are stopped.
-
-    `atexit` runs too late. Without this hook an open node ends as in a crash, which loses no acknowledged write.
-    """
-    register = getattr(threading, "_register_atexit", None)
-    if register is None:  # it is private to CPython
-        return
-    loop_ref = weakref.ref(loop)
-
-    def end() -> None:
-        live_loop = loop_ref()
-        if live_loop is not None and not live_loop.closed:
-            live_loop.close(EXIT_S)
-
-    register(end)
+@atexit.register
+def _close_all() -> None:
+    """Close the loops that are still open. Exit handlers run in reverse order, so the program's own come first."""
+    for loop in _running[::-1]:
+        loop.close_at_exit()

@@ -289,3 +289,35 @@ def test_a_program_exits_without_closing_the_node(tmp_path: Path, end: str, code
     _, errors = program.communicate(timeout=PATIENCE_S)
     assert (program.returncode, errors.count("Traceback")) == (code, 0), errors
     assert (tmp_path / "n" / "lock").read_bytes() == b""  # released, not only dropped
+
+
+SAVING_LATE = """
+import atexit, sys, threading
+atexit.register(lambda: save("too late"))
+from meshnode import BlockingNode, ClosedError
+
+def save(name):
+    try:
+        node.put("t", {"id": name}, {})
+    except ClosedError as error:
+        print(error)
+
+def save_after_main_thread():
+    threading.main_thread().join()
+    save("worker")
+
+atexit.register(save, "handler")
+node = BlockingNode.open(sys.argv[1], listen="127.0.0.1", port=0, mdns_enabled=False)
+node.add_table("t", {"id": "TEXT"}, {})
+for work in save_after_main_thread, node.wait_closed, lambda: list(node.changes()):
+    threading.Thread(target=work).start()
+"""
+
+
+@pytest.mark.slow
+def test_workers_and_exit_handlers_save_after_the_main_thread_has_ended(tmp_path):
+    command = [sys.executable, "-c", SAVING_LATE, str(tmp_path / "n")]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=True)
+    assert ("the program is exiting" in done.stdout, done.stderr) == (True, "")
+    with BlockingNode.open(tmp_path / "n", **alone()) as node:
+        assert [row["id"] for row in node.table("t").rows()] == ["handler", "worker"]

@@ -1,7 +1,6 @@
 """Keeps an attached app's database up to date by streaming pages of changes from the node."""
 
 import asyncio
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from typing import Final
 
@@ -17,6 +16,7 @@ from meshnode.tables.typed.change_feed import CHANGE_PAGE
 from meshnode.tables.typed.indexes import Indexes
 from meshnode.util.supervisor import BackgroundTasks, Supervisor, describe, report_success
 from meshnode.util.tasks import ChangeNotifier
+from meshnode.util.workers import Workers
 
 LOOK_S: Final = 0.25  # reconnect interval while the node is down
 REST_S: Final = 2.0  # between attempts at an erasure
@@ -36,7 +36,7 @@ class ProjectionFollower:
         self._home = home
         self._projection = projection
         self._changed = changed
-        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-projection")
+        self._thread = Workers("meshnode-projection", 1)
 
     @property
     def at(self) -> CopyPosition:

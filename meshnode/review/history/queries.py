@@ -3,7 +3,6 @@
 import asyncio
 import math
 from collections.abc import AsyncIterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
@@ -28,6 +27,7 @@ from meshnode.tables.typed.row_types import RowType
 from meshnode.tables.typed.sql_query import QueryLimits
 from meshnode.tables.typed.where import Where, condition_of
 from meshnode.util.paths import path_of
+from meshnode.util.workers import Workers
 
 _RESULT_BYTES: Final = 64 * MIB
 _LONGEST_S: Final = 3600.0
@@ -80,7 +80,7 @@ class HistoryQueries:
             await runtime.files.flush()  # include recent SQL writes to adopted files
             pages = find_pages(runtime, search, at_ms)
             # The pages share a SQLite connection, so they must all be read and closed on one thread.
-            thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-rows")
+            thread = Workers("meshnode-rows", 1)
             try:
                 while page := await asyncio.wrap_future(thread.submit(next, pages, None)):
                     yield page

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, closing
 from pathlib import Path
 from typing import Final
@@ -21,6 +20,7 @@ from meshnode.runtime import row_queries
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.tables import pending_rows, queries
 from meshnode.util.tasks import shielded
+from meshnode.util.workers import Workers
 
 CHUNK_CHARACTERS: Final = 256 * KIB
 _ALL_ROWS: Final = 2**62
@@ -82,7 +82,7 @@ class ExportService:
             raise UsageError(f"cannot export as {format!r}: choose one of {', '.join(EXPORT_FORMATS)}")
         await self._runtime.files.flush()  # include recent SQL writes to an adopted database
         chunks = _read_chunks(self._runtime, table, format, selected, bom=bom)
-        thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-export")
+        thread = Workers("meshnode-export", 1)
         try:
             while chunk := await asyncio.wrap_future(thread.submit(next, chunks, None)):
                 yield chunk

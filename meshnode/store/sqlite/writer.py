@@ -7,12 +7,14 @@ lane.
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from concurrent.futures import Executor, Future
 from functools import partial
 from threading import RLock
 from typing import Any, Final
 
 import msgspec
+
+from meshnode.util.workers import Workers
 
 OWN: Final = None
 """The lane for local jobs. Every other lane is a peer's site id."""
@@ -163,4 +165,4 @@ class Writer:
 
 
 def writer_executor() -> Executor:
-    return ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-writer")
+    return Workers("meshnode-writer", 1)

@@ -6,7 +6,6 @@ decides when to rerun it. Otherwise, as for a view, any commit does.
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, closing, nullcontext, suppress
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -25,6 +24,7 @@ from meshnode.tables.typed.typed_sql import mentioned_tables
 from meshnode.util.file_watch import database_stamp
 from meshnode.util.paths import inode
 from meshnode.util.tasks import ChangeNotifier
+from meshnode.util.workers import Workers
 
 LOOK_S: Final = 0.5  # poll interval for unreplicated tables, whose writers send no notification
 REST_S: Final = 0.01  # minimum pause between runs; a slower query pauses as long as it took
@@ -93,7 +93,7 @@ async def live_rows(
         return
     changed, loop = host.storage.changed, asyncio.get_running_loop()
     opened = host.storage, host.storage.pool.generation
-    thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-live")
+    thread = Workers("meshnode-live", 1)
     query: LiveQuery | None = None
     try:
         files = await host._query_files()
