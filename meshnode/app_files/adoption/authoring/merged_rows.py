@@ -58,7 +58,7 @@ class _Side:
         self.row, self.base, self.stored = row, base, stored
         self._tx, self._defaults = workspace.tx, workspace.implied_defaults(workspace.tables[row.table_no])
         self._table = workspace.tables[row.table_no]
-        self._initial = self._table.profile.defaults
+        self._initial = self._table.stated_defaults
 
     @cached_property
     def events(self) -> list[Event]:
@@ -161,7 +161,7 @@ def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
     shown = _Side(workspace, RowId(table.no, base.rival), rival, stored[base.rival])
     # Without a `merge` rule nothing is carried over, so later increments count once too.
     counted_once = {name: hidden.first_amount(name) if base.merged else base.mesh_row.get(name) for name in sums}
-    defaults = {**table.checks.defaults, **table.profile.defaults}
+    defaults = {**table.checks.defaults, **table.stated_defaults}
     names = [
         name
         for name, value in counted_once.items()

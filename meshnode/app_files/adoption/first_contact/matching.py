@@ -291,7 +291,7 @@ class Matcher:
         """
         site, table = workspace.context.site, self._table
         rules = {**table.profile.merge, **workspace.merge_rules(table)}  # the profile's are declared after matching
-        defaults = {**table.checks.defaults, **table.profile.defaults}
+        defaults = {**table.checks.defaults, **table.stated_defaults}
         sums = [name for name, rule in rules.items() if rule is MergeRule.SUM]
         totals = [name for name in workspace.amounts_in_totals(table, stored.values) if name not in rules]
         for name in (each for each in (*sums, *totals) if each not in skipped):

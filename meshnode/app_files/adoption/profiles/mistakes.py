@@ -1,5 +1,6 @@
 """Find the mistakes that a profile has by itself, whether a user wrote it or a member sent it."""
 
+import math
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from difflib import get_close_matches
@@ -23,6 +24,7 @@ _FORMS: Final[dict[type[inspect.Type], tuple[type, str]]] = {
     inspect.EnumType: (str, "text in quotes"),
     inspect.StrType: (str, "text in quotes"),
     inspect.IntType: (int, "a whole number"),
+    inspect.FloatType: (float, "a fraction"),
     inspect.BoolType: (bool, "true or false"),
 }
 
@@ -75,6 +77,8 @@ def _check_form(value: Any, expected: inspect.Type, path: KeyPath) -> None:
             raise ProfileError(path, f"{subject} cannot be {quoted(value)}: {suggestion(value, names)}")
         case inspect.IntType() if not -(2**63) <= value < 2**63:
             raise ProfileError(path, f"{subject} must fit in 64 bits")
+        case inspect.FloatType() if not math.isfinite(value):
+            raise ProfileError(path, f"{subject} must be a finite number")
 
 
 def _subject(path: KeyPath) -> str:

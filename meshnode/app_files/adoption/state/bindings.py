@@ -148,6 +148,13 @@ class BoundTable:
         return (*self.app.columns, *self.app.internal_cells)
 
     @cached_property
+    def stated_defaults(self) -> dict[str, Any]:
+        """The profile's `defaults` as the file stores them: a REAL column turns 1 into 1.0."""
+        reals = {name for name, column in self.app.columns.items() if column.affinity is Affinity.REAL}
+        stated = self.profile.defaults.items()
+        return {name: float(each) if name in reals and type(each) is int else each for name, each in stated}
+
+    @cached_property
     def owner(self) -> Reference | None:
         """The foreign key that is also the table's key, as in a one-to-one relation."""
         return next((each for each in self.app.references if each.columns == self.app.key_names), None)

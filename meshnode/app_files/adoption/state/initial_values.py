@@ -32,7 +32,7 @@ def group_of(table: BoundTable, name: str) -> list[str]:
 
 def is_initial(table: BoundTable, row: Values, name: str) -> bool:
     """Return whether a column and its group are as in every new row: null, or the stated default."""
-    defaults, group = table.profile.defaults, group_of(table, name)
+    defaults, group = table.stated_defaults, group_of(table, name)
     # If the group has a default, ignore its columns with the merge rule `latest` and no default. Such a column, like a
     # position in a list, differs in each new row.
     if defaults.keys() & group:
@@ -43,7 +43,7 @@ def is_initial(table: BoundTable, row: Values, name: str) -> bool:
 def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
     """Return the change that rewrites our edits which lost to inserted defaults, and ends conflicts over defaults."""
     tx, context, table = workspace.tx, workspace.context, workspace.tables[row.table_no]
-    defaults = table.profile.defaults
+    defaults = table.stated_defaults
     if not defaults:
         return []
     conflicts = [

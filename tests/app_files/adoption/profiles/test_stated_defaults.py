@@ -33,6 +33,16 @@ def test_changed_value_beats_the_default_when_a_file_joins(tmp_path, scripts):
     assert open_conflicts(*members) == []
 
 
+@pytest.mark.parametrize("default", ["0.5", "1"])
+def test_changed_value_beats_the_default_of_a_real_column(tmp_path, default):
+    members = with_profile(tmp_path, SCHEMA.replace("unread INTEGER", "unread REAL"), PROFILE.replace("1", default))
+    fetch = FETCH.replace("1", default)
+    for device, script in zip(members, (fetch + READ, fetch), strict=True):
+        device.do(script)
+    assert agreed(members, UNREAD) == [(0.0,)]
+    assert open_conflicts(*members) == []
+
+
 def test_restored_file_does_not_undo_a_return_to_the_default(tmp_path):
     a, b = members = with_profile(tmp_path, SCHEMA, PROFILE, FETCH + READ)
     backup = b.back_up()
