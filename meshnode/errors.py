@@ -43,7 +43,7 @@ class ErrorText(StrEnum):
     NOT_SYNCING = "This device is not syncing, so no other can reach it. Resume syncing, and try again."
     PAIRING_BUSY = "The other device is pairing with another one. Try again in a moment."
     SEVERAL_NEARBY = "Several devices nearby are ready to pair. Cancel on the others, or use an invite."
-    ALREADY_PAIRED = "This device is already paired with others. If it joins, it will no longer sync with them."
+    ALREADY_PAIRED = "This device already syncs with others. To keep them, invite from here, and join on the other."
     NOT_SYNCED = "This device has not finished syncing. Try again when it is up to date."
     WRONG_CLOCK = "The date or time is wrong on one of your devices. Correct it, and try again."
     RETIRED = "This device was removed from your devices. Pair it again to sync."

@@ -256,3 +256,13 @@ def test_a_blocking_node_reports_on_the_applications_thread(tmp_path):
     assert inviting.state.step == joining.state.step == "paired"
     assert threads == {threading.current_thread()}
     inviting.close()  # a window may outlive its node
+
+
+async def test_pairing_the_wrong_way_round_keeps_the_other_devices_and_says_what_to_do(device, desk, lap):
+    await use_invite(desk, await device("phone"))
+    await desk.shows("paired")
+    await use_invite(lap, desk)
+    assert "invite from here" in (await desk.shows("failed")).text
+    await use_invite(desk, lap)
+    await desk.shows("paired")
+    assert sorted(name for name, _ in await desk.members()) == ["desk", "lap", "phone"]
