@@ -261,12 +261,18 @@ class Operations:
 
     @operation("app_queries", raises=(NotFoundError, RegistrationError))
     async def set_indexes(
-        self, table: str, *, indexes: Sequence[Sequence[str]] | None = None, search: Sequence[str] | None = None
+        self,
+        table: str,
+        *,
+        indexes: Sequence[Sequence[str]] | None = None,
+        search: Sequence[str] | None = None,
+        substrings: bool = False,
     ) -> None:
         """Declare a table's indexes on this device. Each argument replaces its earlier declaration, unless omitted.
 
         `indexes` has the columns of each index. `search` has those of a full-text index, which queries read as the FTS5
-        table `NAME_search`. Raises RegistrationError for an adopted table.
+        table `NAME_search`. With `substrings`, it finds any three or more characters, rather than whole words. Raises
+        RegistrationError for an adopted table.
         """
 
     @operation("tables", raises=(NotFoundError,))

@@ -95,6 +95,7 @@ class BlockingTable[T]:
         merge: Mapping[str, str] | None = None,
         indexes: Sequence[str | Sequence[str]] | None = None,
         search: str | Sequence[str] | None = None,
+        substrings: bool = False,
     ) -> Self:
         """Create the SQL table or add its missing columns, register it for replication, and return self."""
         self._node.run(
@@ -106,6 +107,7 @@ class BlockingTable[T]:
                 merge=merge,
                 indexes=indexes,
                 search=search,
+                substrings=substrings,
             )
         )
         return self

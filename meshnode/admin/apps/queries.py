@@ -49,12 +49,17 @@ class AppQueries:
             await runtime.storage.changed.wait(notified, LOOK_S if file_stamps else runtime.poll_s)
 
     async def set_indexes(
-        self, table: str, *, indexes: Sequence[Sequence[str]] | None = None, search: Sequence[str] | None = None
+        self,
+        table: str,
+        *,
+        indexes: Sequence[Sequence[str]] | None = None,
+        search: Sequence[str] | None = None,
+        substrings: bool = False,
     ) -> None:
         name = parse_table(table)
         known = await self._runtime.storage.read(lambda tx: queries.Table(tx, *name).destination)
         key = [column.name for column in known.key]
-        parsed = parse_indexes(RowType.of(table, dict), key, indexes, search)
+        parsed = parse_indexes(RowType.of(table, dict), key, indexes, search, substrings)
         named = {column for each in (*(parsed.ordinary or ()), parsed.search or ()) for column in each}
         if unknown := named.difference(key, known.columns, known.aliases):
             raise UsageError(f"table {quoted(table)} has no column {quoted(min(unknown))}")

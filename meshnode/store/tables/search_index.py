@@ -13,23 +13,21 @@ from meshnode.store.tables.eligibility import table_exists
 
 _KEYS: Final = "meshnode_search_keys_"  # this table also marks the index as meshnode's
 _EVENTS: Final = ("insert", "update", "delete")
+_TRIGRAMS: Final = "tokenize = 'trigram'"
 _SHADOWS: Final = ("data", "idx", "content", "docsize", "config")
 
 
-def declare(tx: Tx, table: ReplicatedTable, columns: Sequence[str]) -> None:
-    """Create, replace or, without columns, drop the index. Does nothing if it is intact and has these columns."""
-    if _columns(tx, table) != list(columns) or not _has_triggers(tx, table):
-        _drop(tx, table)
-        if columns:
-            _create(tx, table, columns)
+def declare(tx: Tx, table: ReplicatedTable, columns: Sequence[str], *, substrings: bool) -> None:
+    """Create, replace or, without columns, drop the index. Does nothing if it is intact and declared alike."""
+    is_alike = _columns(tx, table) == list(columns) and _has_substrings(tx, table) == substrings
+    if not (is_alike and _has_triggers(tx, table)):
+        _replace(tx, table, columns, substrings=substrings)
 
 
 def rebuild(tx: Tx, table: ReplicatedTable) -> None:
     """Recreate the table's index from its rows, if it has one, without the columns that have since been dropped."""
     columns = [name for name in _columns(tx, table) if table.current_name(name) in table.columns]
-    _drop(tx, table)
-    if columns:
-        _create(tx, table, columns)
+    _replace(tx, table, columns, substrings=_has_substrings(tx, table))
 
 
 def erase_deleted(tx: Tx, table: ReplicatedTable) -> None:
@@ -69,6 +67,17 @@ def _columns(tx: Tx, table: ReplicatedTable) -> list[str]:
     return [name for (name,) in found if name not in table.key_names]
 
 
+def _has_substrings(tx: Tx, table: ReplicatedTable) -> bool:
+    found = tx.execute("SELECT sql FROM main.sqlite_master WHERE name = ?", (_index_name(table.text),)).fetchone()
+    return found is not None and found[0].endswith(f"{_TRIGRAMS})")
+
+
+def _replace(tx: Tx, table: ReplicatedTable, columns: Sequence[str], *, substrings: bool) -> None:
+    _drop(tx, table)
+    if columns:
+        _create(tx, table, columns, [_TRIGRAMS] if substrings else [])
+
+
 def _drop(tx: Tx, table: ReplicatedTable) -> None:
     """Drop the index, its triggers and its key table. Without the key table, no index counts as ours."""
     for event in _EVENTS:
@@ -78,7 +87,7 @@ def _drop(tx: Tx, table: ReplicatedTable) -> None:
         tx.execute(f"DROP TABLE main.{quote(_KEYS + table.text)}")
 
 
-def _create(tx: Tx, table: ReplicatedTable, columns: Sequence[str]) -> None:
+def _create(tx: Tx, table: ReplicatedTable, columns: Sequence[str], options: list[str]) -> None:
     """Create the index and the table that numbers the keys, fill both, and add the triggers that maintain them.
 
     The inner functions build SQL for a trigger's `row`, which is "old" or "new".
@@ -101,9 +110,8 @@ def _create(tx: Tx, table: ReplicatedTable, columns: Sequence[str]) -> None:
     add_key = f"INSERT INTO {keys} ({slots}) SELECT {values('new', key)}"
     add_text = f"INSERT INTO {index} (rowid, {', '.join(key + texts)}) SELECT {number('new')}, {values('new', sources)}"
     add = f"{remove('new')} {add_key}; {add_text};"  # INSERT OR REPLACE fires no delete trigger
-    tx.execute(
-        f"CREATE VIRTUAL TABLE main.{index} USING fts5({', '.join([f'{name} UNINDEXED' for name in key] + texts)})"
-    )
+    arguments = [*(f"{name} UNINDEXED" for name in key), *texts, *options]
+    tx.execute(f"CREATE VIRTUAL TABLE main.{index} USING fts5({', '.join(arguments)})")
     tx.execute(f"CREATE TABLE main.{keys} (no INTEGER PRIMARY KEY, {slots}, UNIQUE ({slots}))")
     for fill in (add_key, add_text):
         tx.execute(f"{fill} FROM {table.quoted} AS new")

@@ -30,11 +30,12 @@ class Indexes(NamedTuple):
 
     ordinary: list[list[str]] | None
     search: list[str] | None
+    substrings: bool  # `search` finds any part of a text, rather than its words
     is_decimal: dict[str, bool]  # for each column that the row type has
 
 
 def parse_indexes(
-    row_type: RowType[Any], key: Sequence[str], indexes: Sequence[Names] | None, search: Names | None
+    row_type: RowType[Any], key: Sequence[str], indexes: Sequence[Names] | None, search: Names | None, substrings: bool
 ) -> Indexes:
     """Check the arguments of `Table.create`. Raises UsageError, or RowError for an unknown field."""
     ordinary = None if indexes is None else [_fields(row_type, "indexes", each) for each in _listed("indexes", indexes)]
@@ -43,7 +44,10 @@ def parse_indexes(
     texts = None if search is None else _fields(row_type, "search", search)
     if in_key := set(key).intersection(texts or ()):
         raise UsageError(f"`search` cannot include the key field {min(in_key)!r}; copy its text into another field")
-    return Indexes(ordinary, texts, {field.column: field.kind is FIELD_CODECS[Decimal] for field in row_type.fields})
+    if substrings and not texts:
+        raise UsageError("`substrings` needs the fields in `search`")
+    is_decimal = {field.column: field.kind is FIELD_CODECS[Decimal] for field in row_type.fields}
+    return Indexes(ordinary, texts, substrings, is_decimal)
 
 
 def set_indexes(tx: Tx, sqlite: ModuleType, name: tuple[str, str], indexes: Indexes) -> None:
@@ -58,7 +62,7 @@ def set_indexes(tx: Tx, sqlite: ModuleType, name: tuple[str, str], indexes: Inde
         if table.no not in tx.adopted:
             _set_decimals(tx, table, indexes.is_decimal)
         if indexes.search is not None:
-            search_index.declare(tx, table, indexes.search)
+            search_index.declare(tx, table, indexes.search, substrings=indexes.substrings)
     except sqlite.Error as error:
         if not is_row_level(error):  # a failure of the database, not of the statement
             raise

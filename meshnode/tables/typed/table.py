@@ -101,6 +101,7 @@ class Table[T]:
         merge: Mapping[str, str] | None = None,
         indexes: Sequence[str | Sequence[str]] | None = None,
         search: str | Sequence[str] | None = None,
+        substrings: bool = False,
     ) -> Self:
         """Create the SQL table from the row type if it is missing, register it for replication, and return self.
 
@@ -117,6 +118,7 @@ class Table[T]:
 
         `indexes` lists the fields, or tuples of fields, to index on this device. `search` lists the fields of a
         full-text index, which queries read as the FTS5 table `NAME_search`. Each replaces its earlier declaration.
+        With `substrings`, a search finds any three or more characters, as Chinese, Japanese and Thai need.
         """
         if not self.row_type.fields:
             raise UsageError(f"create() on table {self.name!r} needs a row type; pass one, or use `node.add_table`")
@@ -130,7 +132,7 @@ class Table[T]:
                 raise RowError(self.name, name, f"a {fields[name].name} cannot be a key; use str, int, bytes or UUID")
         keys = {name: declared.pop(name) for name in names}
         check_renamed(self.row_type, renamed or {})
-        parsed_indexes = parse_indexes(self.row_type, names, indexes, search)
+        parsed_indexes = parse_indexes(self.row_type, names, indexes, search, substrings)
         add = partial(
             self._host.add_table, self.name, own_numbers=own_numbers, table_class=table_class, renamed=renamed
         )

@@ -12,7 +12,7 @@ from support.table_mesh import run_sql
 from support.verbs import done
 
 from meshnode import RegistrationError, RowError, UsageError, backup, restore
-from meshnode.store.tables import queries, row_states
+from meshnode.store.tables import queries, row_states, search_index
 from meshnode.testing import LocalMesh
 
 Note = make_dataclass("Note", [("id", str), ("title", str, ""), ("due", int, 0)])
@@ -68,11 +68,24 @@ async def test_a_declaration_replaces_the_previous_one(node):
     assert await node.query(f"{INDEXED} OR name LIKE '%search%'") == []
 
 
+async def test_an_index_of_substrings_finds_a_word_in_text_without_spaces(node):
+    notes = await start(node)
+    await notes.upsert(Note("1", "明天去图书馆还书"), Note("2", "Return the library books"))
+    await notes.create(key="id", search="title", substrings=True)
+    version = query(node.home, "PRAGMA schema_version")
+    await notes.create(key="id", search="title", substrings=True)
+    assert query(node.home, "PRAGMA schema_version") == version
+    await node.table("notes", Next).create(key="id", renamed={"title": "heading"})
+    await node.storage.transact(lambda _, tx: search_index.rebuild(tx, queries.Table(tx, "main", "notes").destination))
+    assert (await found(node, "图书馆"), await found(node, "LIBRARY")) == (["1"], ["2"])
+
+
 async def test_a_wrong_declaration_leaves_the_applications_table_alone(node):
     await run_sql(node, "CREATE TABLE notes_search AS SELECT 1 AS mine")
     for arguments, error, why in (
         ({"search": "titel"}, RowError, "no such field"),
         ({"search": "id"}, UsageError, "key field"),
+        ({"substrings": True}, UsageError, "needs the fields"),
         ({"indexes": [()]}, UsageError, "at least one"),
         ({"indexes": [1]}, UsageError, "field name"),
         ({"search": "title"}, RegistrationError, "already exists"),
