@@ -12,12 +12,13 @@ from meshnode.testing import BlockingLocalMesh
 pytestmark = pytest.mark.slow
 
 PAGE = "docs/existing-application.md"
+TEST_PAGE = "docs/reference/testing.md"
 
 
 @pytest.fixture
 def example(tmp_path, monkeypatch):
-    """Save each code block under the name in its first line, and return the module with the page's test."""
-    for code in blocks(PAGE, "python") + blocks(PAGE, "toml"):
+    """Save each code block under the name in its first line, and return the module with the test."""
+    for code in blocks(PAGE, "python") + blocks(PAGE, "toml") + blocks(TEST_PAGE, "python"):
         (tmp_path / code.split()[1]).write_text(code, encoding="utf-8")
     monkeypatch.syspath_prepend(tmp_path)
     yield importlib.import_module("test_sync")
