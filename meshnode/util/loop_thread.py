@@ -24,8 +24,7 @@ LOOK_S = 0.5  # wait interval; Windows delivers Ctrl-C only between waits
 CLOSED = "this node was closed: open its home again to continue"
 EXITING = "this node was closed because the program is exiting: register exit handlers after importing meshnode"
 EXIT_S = 10.0  # how long interpreter shutdown waits for a node to close
-
-_running: list[LoopThread] = []
+WORKERS = min(32, (os.process_cpu_count() or 1) + 4)  # as in asyncio's own pool
 
 
 def new_loop() -> asyncio.AbstractEventLoop:
@@ -35,6 +34,14 @@ def new_loop() -> asyncio.AbstractEventLoop:
     return asyncio.SelectorEventLoop()
 
 
+class _Thread(threading.Thread):
+    """A daemon thread, so that the interpreter waits only for `at_exit`."""
+
+    def __init__(self, name: str, run: Callable[[], None], at_exit: Callable[[], None]) -> None:
+        super().__init__(target=run, name=name, daemon=True)
+        self.at_exit = at_exit
+
+
 class LoopThread:
     """Runs coroutines until `close`, which runs `on_close` before stopping. Thread-safe."""
 
@@ -42,14 +49,12 @@ class LoopThread:
         self.on_close: Callable[[], Coroutine[Any, Any, None]] | None = None
         self._process = os.getpid()
         self._loop = new_loop()
-        self._loop.set_default_executor(Workers(f"{name}-worker"))
+        self._loop.set_default_executor(Workers(f"{name}-worker", WORKERS))
         self._lock = threading.Lock()
         self._closing = False
         self._closed_text = CLOSED
         self._ended = threading.Event()
-        # A daemon thread, so that the interpreter waits only for the exit hook.
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
-        _running.append(self)
+        self._thread = _Thread(name, self._run, self._close_at_exit)
         self._thread.start()
 
     @property
@@ -123,7 +128,7 @@ class LoopThread:
         while not self._ended.wait(LOOK_S) and (end is None or time.monotonic() < end):
             pass
 
-    def close_at_exit(self) -> None:
+    def _close_at_exit(self) -> None:
         self._closed_text = EXITING
         self.close(EXIT_S)
 
@@ -144,7 +149,6 @@ class LoopThread:
             with self._lock:
                 self._closing = True  # a call would never be answered
             self._loop.close()
-            _running.remove(self)
             self._ended.set()
 
     def _run_until_stopped(self) -> None:
@@ -161,5 +165,6 @@ async def _cancel_other_tasks() -> None:
 @atexit.register
 def _close_all() -> None:
     """Close the loops that are still open. Exit handlers run in reverse order, so the program's own come first."""
-    for loop in _running[::-1]:
-        loop.close_at_exit()
+    for thread in reversed(threading.enumerate()):
+        if isinstance(thread, _Thread):
+            thread.at_exit()

@@ -3,21 +3,18 @@
 The standard pools refuse work from then on, although the program's other threads and exit handlers may yet save.
 """
 
-import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, Final, override
-
-_DEFAULT_THREADS: Final = min(32, (os.process_cpu_count() or 1) + 4)  # as in asyncio's own pool
+from typing import Any, override
 
 
 class Workers(ThreadPoolExecutor):
     """Runs jobs on up to `limit` daemon threads, until `shutdown`. asyncio takes no other base as a loop's default."""
 
-    def __init__(self, name: str, limit: int = _DEFAULT_THREADS) -> None:
+    def __init__(self, name: str, limit: int) -> None:
         self._name, self._limit = name, limit
         self._jobs = SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None]()  # None ends a thread
         self._started: list[threading.Thread] = []
