@@ -4,7 +4,7 @@ from __future__ import annotations  # `inspect.signature` cannot resolve names i
 
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -109,8 +109,30 @@ class BlockingDatabase:
         """Whether `redo` has a commit to try."""
         return self._database.can_redo
 
+    @property
+    def undo_name(self) -> str:
+        """The name of the step that `undo` would try, or an empty string."""
+        return self._database.undo_name
+
+    @property
+    def redo_name(self) -> str:
+        """The name of the step that `redo` would try, or an empty string."""
+        return self._database.redo_name
+
+    def step(self, name: str) -> AbstractContextManager[None]:
+        """Make the commits in a `with` block one named step of `undo`, on whichever connection they are made."""
+        return self._database.step(name)
+
+    def begin_step(self, name: str) -> None:
+        """Make the following commits one named step, as for autosaves, until `end_step` or the next step begins."""
+        self._database.begin_step(name)
+
+    def end_step(self) -> None:
+        """Let each commit be a step of its own again."""
+        self._database.end_step()
+
     def undo(self) -> RevertReport:
-        """Revert the last commit to the file's synced tables that is not undone yet."""
+        """Revert the last commit or step that is not undone yet."""
         return self._node.run(lambda _: self._database.undo())
 
     def redo(self) -> RevertReport:

@@ -322,7 +322,7 @@ class Connection(sqlite3.Connection):
         stack, has_local_changes = follower.copy.undo_stack, self._local.has_changed(self)
         notes = self._record(recorder, follower.copy.session.state.note) if self._changes.has_notes else None
         if notes and not self._changes.has_foreign_notes:
-            stack.announce(*notes, can_redo=not self._local.inserts_values(self))
+            stack.announce(*notes, self.file.undo_group, can_redo=not self._local.inserts_values(self))
         if has_local_changes:
             stack.bar_all(Barrier.LOCAL_DATA)
 

@@ -4,7 +4,7 @@ import asyncio
 import sqlite3
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -145,16 +145,41 @@ class Database:
     @property
     def can_undo(self) -> bool:
         """Whether `undo` has a commit to try. This does not wait for the node."""
-        return undo.has_step(self._file, redo=False)
+        return undo.next_step(self._file, redo=False) is not None
 
     @property
     def can_redo(self) -> bool:
         """Whether `redo` has a commit to try. This does not wait for the node."""
-        return undo.has_step(self._file, redo=True)
+        return undo.next_step(self._file, redo=True) is not None
+
+    @property
+    def undo_name(self) -> str:
+        """The name of the step that `undo` would try, or an empty string."""
+        return undo.next_name(self._file, redo=False)
+
+    @property
+    def redo_name(self) -> str:
+        """The name of the step that `redo` would try, or an empty string."""
+        return undo.next_name(self._file, redo=True)
+
+    def step(self, name: str) -> AbstractContextManager[None]:
+        """Make the commits in a `with` block one named step of `undo`, on whichever connection they are made.
+
+        A block inside another joins it. After a block, a step from `begin_step` goes on as a new one.
+        """
+        return undo.step_block(self._file, name)
+
+    def begin_step(self, name: str) -> None:
+        """Make the following commits one named step, as for autosaves, until `end_step` or the next step begins."""
+        undo.begin_step(self._file, name)
+
+    def end_step(self) -> None:
+        """Let each commit be a step of its own again."""
+        self._file.undo_group = None
 
     @public
     async def undo(self) -> RevertReport:
-        """Revert the last commit that is not undone yet, wholly and nothing more. Other devices' changes are kept.
+        """Revert the last commit or step that is not undone yet, wholly and nothing more. Others' changes are kept.
 
         Raises NotFoundError if there is none since the node started, or since a write that cannot be undone, such as
         one to local data or a choice in a conflict. Raises UsageError if another device has since changed the commit's

@@ -1,7 +1,10 @@
 """Undo and redo an application's commits. Both revert a step of one stack, and put the revert on the other."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from meshnode.api.views.history import RevertReport
-from meshnode.app_files.adoption.embedding import Barrier, Follower, UndoStep
+from meshnode.app_files.adoption.embedding import Barrier, Follower, Group, UndoStep
 from meshnode.app_files.sqlite.app_file import NoteId
 from meshnode.errors import BusyError, ErrorText, NotFoundError, UsageError
 from meshnode.node.database.own_file import OwnFile
@@ -9,18 +12,47 @@ from meshnode.node.services import Services
 from meshnode.store.tables.adopted_files import Wait
 
 
-def has_step(file: OwnFile, *, redo: bool) -> bool:
-    """Return whether there is a step, counting a commit that the node has yet to sign. That ends all redoing."""
+def next_step(file: OwnFile, *, redo: bool) -> UndoStep | None:
+    """Return the step to try, counting a commit that the node has yet to sign. That ends all redoing."""
     follower = file.follower
     if follower is None or file._ended() or file.shared.block or follower.last_step.wait is Wait.MIGRATION:
-        return False
+        return None
     stack, newest = follower.copy.undo_stack, _newest_note(file)
-    if newest and stack.expects_step(newest):
-        return not redo
+    if expected := newest and stack.expected_step(newest):
+        return None if redo else expected
     if newest and _has_unread_commit(file, follower):
-        return False
+        return None
     step = _newest_step(file, follower, redo=redo)
-    return step is not None and stack.refused != (step, file.storage.engine.context.next_position)
+    return None if stack.refused == (step, file.storage.engine.context.next_position) else step
+
+
+def next_name(file: OwnFile, *, redo: bool) -> str:
+    step = next_step(file, redo=redo)
+    return step.group.name if step and step.group else ""
+
+
+def begin_step(file: OwnFile, name: str, *, is_block: bool = False) -> None:
+    if not isinstance(name, str):
+        raise UsageError(f"the name of an undo step must be a string, not {type(name).__name__}")
+    file.undo_group = Group(name, is_block)
+
+
+@contextmanager
+def step_block(file: OwnFile, name: str) -> Iterator[None]:
+    outer = file.undo_group
+    if outer and outer.is_block:
+        yield
+        return
+    begin_step(file, name, is_block=True)
+    try:
+        yield
+    finally:
+        file.undo_group = _renewed(outer)
+
+
+def _renewed(group: Group | None) -> Group | None:
+    """Return a group that goes on after an interruption, without joining the step from before it."""
+    return group and Group(group.name, group.is_block)
 
 
 async def revert_step(file: OwnFile, services: Services, *, redo: bool) -> RevertReport:
@@ -41,10 +73,11 @@ async def revert_step(file: OwnFile, services: Services, *, redo: bool) -> Rever
                 text=ErrorText.NOTHING_TO_REDO if redo else ErrorText.NOTHING_TO_UNDO,
             )
         try:
-            report, written = await services.reverts.revert_commit(step.span)
+            report, written = await services.reverts.revert_commits(step.spans)
         except UsageError, NotFoundError:
             stack.refused = step, file.storage.engine.context.next_position
             raise
+        file.undo_group = _renewed(file.undo_group)
         stack.reverted(step, written if report.changed else None, redo=redo)
         return report
 
@@ -54,7 +87,7 @@ def _newest_step(file: OwnFile, follower: Follower, *, redo: bool) -> UndoStep |
     stack, user_writes = follower.copy.undo_stack, file.storage.engine.context.user_writes
     if (step := stack.newest(redo=redo)) is None:
         return None
-    start, _ = step.span
+    start, _ = step.spans[0]
     if any(user_writes.get(table.no, start) > start for table in follower.copy.session.tables):
         stack.barrier = Barrier.NODE_WRITE
         return None

@@ -42,7 +42,7 @@ from meshnode.review.history.completeness import awaits_close
 from meshnode.review.history.listings import cell_changes
 from meshnode.review.history.merged_cells import CellReverts, MergedCells
 from meshnode.review.history.table_history import Cutoff, PastRow, TableHistory, time_of
-from meshnode.review.history.transactions import LoggedTransaction
+from meshnode.review.history.transactions import JoinedTransactions, LoggedTransaction
 from meshnode.review.history.unwritten import UnwrittenCells
 from meshnode.store.blobs import large_values
 from meshnode.store.log import gaps
@@ -345,6 +345,8 @@ class UndoPlan(RevertPlan):
         # `full_revert` would also undo every later change.
         after = self._row_after_transaction(past)
         refused = full_revert._replace(obstacle=_CHANGED_AGAIN)
+        if self._has_overwritten_others(past.key_bytes, merged):
+            return refused
         if not after.state.exists:  # the transaction deleted the row
             # If the row did not exist before the transaction either, there is nothing to undo.
             if not past.state.exists:
@@ -372,6 +374,19 @@ class UndoPlan(RevertPlan):
         undone = (changed_by_it - changed_later.keys()) | merged.values.keys()
         cells = {name: value for name, value in full_revert.cells.items() if name in undone}
         return self._update_across_renames(cells, current) if cells else None
+
+    def _has_overwritten_others(self, key_bytes: bytes, merged: CellReverts) -> bool:
+        """Return whether a write between joined transactions would be undone with them."""
+        if not isinstance(self._transaction, JoinedTransactions):
+            return False
+        ranks, rules = self._ranks[key_bytes], self.history.table.merge_rules
+        events = [each for each in self.history.events_from(key_bytes, ranks[0]) if each.rank <= ranks[-1]]
+        own = [each.columns for each in events if self._transaction.has_rank(each.rank)]
+        others = [each.columns for each in events if not self._transaction.has_rank(each.rank)]
+        if not others or None in (*others, *own):  # a delete concerns every column
+            return bool(others)
+        shared = {name for each in others for name in each or ()} & {name for each in own for name in each or ()}
+        return any(rules.get(name) is not MergeRule.LATEST for name in shared - merged.values.keys())
 
     def _row_after_transaction(self, before: PastRow) -> PastRow:
         cells = [(rank, {name: before.values.get(name)}) for name, rank in before.state.columns.items()]

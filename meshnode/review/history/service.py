@@ -26,7 +26,7 @@ from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import Span
 from meshnode.review.history.revert_plan import CHANGED_SINCE, RevertStep
 from meshnode.review.history.revert_scope import FIRST_ROW, Orphans, RevertRequest, RevertScope, Tally
-from meshnode.review.history.transactions import in_span
+from meshnode.review.history.transactions import in_spans
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import key_marks
@@ -94,8 +94,8 @@ class RevertService:
             _, batch, more = await runtime.storage.read_isolated(partial(next_batch, last, tally))
         return with_reverts(await self._report(tally, hidden), await decisions.revert(runtime, whole_files))
 
-    async def revert_commit(self, span: Span) -> tuple[RevertReport, Span]:
-        """Revert this device's events in a span, and return the span of the new ones too.
+    async def revert_commits(self, spans: Sequence[Span]) -> tuple[RevertReport, Span]:
+        """Revert this device's events in some spans, and return the span of the new ones too.
 
         The application wrote its rows to hold together, so this raises UsageError rather than skip one, or take
         the parent from a row that was added since.
@@ -104,7 +104,7 @@ class RevertService:
         runtime = self._runtime
 
         def plan(tx: Tx) -> tuple[Tally, list[list[RevertStep]]]:
-            commit = in_span(tx, runtime.storage.engine.context.site, span)
+            commit = in_spans(tx, runtime.storage.engine.context.site, spans)
             scope = RevertScope(tx, runtime, RevertRequest(None, None, None, None, None, commit))
             tally, steps, orphans = Tally(scope), list(scope.steps()), Orphans(tx)
             for step in chain(*steps):

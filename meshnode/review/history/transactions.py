@@ -9,7 +9,7 @@ becomes one changeset. Its events keep their times, so it is split wherever the 
 """
 
 import re
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import groupby, pairwise, takewhile
 from typing import Final, NamedTuple
@@ -100,6 +100,17 @@ class LoggedTransaction:
                 yield event
 
 
+class JoinedTransactions(LoggedTransaction):
+    """Several transactions of one site that are undone as one. Other events may lie between them."""
+
+    def __init__(self, parts: Sequence[list[_LogEntry]]) -> None:
+        super().__init__([entry for part in parts for entry in part], is_partial=False)
+        self._clocks = {each.hlc for each in self._entries}
+
+    def has_rank(self, rank: Rank) -> bool:
+        return super().has_rank(rank) and hlc_of_rank(rank) in self._clocks
+
+
 def is_id(text: str) -> bool:
     return re.fullmatch(f"[0-9a-f]{{{ID_DIGITS},64}}", text) is not None
 
@@ -122,14 +133,19 @@ def rows_written_with(tx: Tx, site: bytes, hlc: Hlc, table_nos: Collection[int])
     return {RowId(no, key) for part in parts for no in table_nos for key in part.rows(tx, no)}
 
 
-def in_span(tx: Tx, site: bytes, span: Span) -> LoggedTransaction:
-    """Return a site's events in a span as one transaction. Raises NotFoundError if some have left the log."""
+def in_spans(tx: Tx, site: bytes, spans: Sequence[Span]) -> LoggedTransaction:
+    """Return a site's events in some spans as one transaction. Raises NotFoundError if some have left the log."""
+    parts = [_in_span(tx, site, each) for each in spans]
+    return JoinedTransactions(parts) if len(parts) > 1 else LoggedTransaction(parts[0], is_partial=False)
+
+
+def _in_span(tx: Tx, site: bytes, span: Span) -> list[_LogEntry]:
     entries = list(takewhile(lambda each: each.hlc <= span[1], _walk(tx, site, span[0], backward=False)))
     if not entries or _split_at_pauses(entries)[0].is_partial:
         raise NotFoundError(
             "the last change cannot be undone, because it has left the history", text=ErrorText.NOTHING_TO_UNDO
         )
-    return LoggedTransaction(entries, is_partial=False)
+    return entries
 
 
 def newest_first(tx: Tx, before: LoggedTransaction | None) -> Iterator[LoggedTransaction]:

@@ -2,10 +2,12 @@
 
 A commit becomes a *step* only if its own connection has announced it, and it was then captured alone and signed whole.
 Any other write is a *barrier*: it empties the stack, because undoing an earlier step would skip the user's last action.
+Consecutive commits of one *group* share a step.
 """
 
 import threading
 from collections import deque
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -25,15 +27,25 @@ class Barrier(StrEnum):
     NODE_WRITE = "a conflict was decided, or rows were written through the node"
 
 
+@dataclass(frozen=True, eq=False)
+class Group:
+    """One action of the user. Two with the same name are still separate."""
+
+    name: str
+    is_block: bool = False  # a `with` block, which the blocks inside it join
+
+
 class UndoStep(NamedTuple):
-    span: Span  # of the events to revert
+    spans: tuple[Span, ...]  # of the events to revert, one for each commit
     can_redo: bool
+    group: Group | None
 
 
 class _Commit(NamedTuple):
     after: int  # the number of the note before its first
     last: NoteId
     can_redo: bool
+    group: Group | None
     barrier: Barrier | None = None  # one that it is, or that follows it
 
 
@@ -52,10 +64,10 @@ class UndoStack:
 
     # --- The application's connections
 
-    def announce(self, after: int, last: NoteId, *, can_redo: bool) -> None:
+    def announce(self, after: int, last: NoteId, group: Group | None, *, can_redo: bool) -> None:
         """Note that one commit has left the notes in this range."""
         with self._lock:
-            self._announced[last] = _Commit(after, last, can_redo)
+            self._announced[last] = _Commit(after, last, can_redo, group)
             if len(self._announced) > _STEPS:
                 del self._announced[next(iter(self._announced))]
 
@@ -93,11 +105,17 @@ class UndoStack:
             if has_deferred:
                 self.bar(Barrier.SIGNED_IN_PARTS)
             elif span and commit:
-                self._undo.append(UndoStep(span, commit.can_redo))
-                self._redo.clear()
+                self._add(UndoStep((span,), commit.can_redo, commit.group))
             elif span and (self._undo or self._redo):  # writes that left no note, or were found late
                 self.bar(Barrier.SIGNED_IN_PARTS)
             self.is_signing = False
+
+    def _add(self, step: UndoStep) -> None:
+        if step.group and self._undo and self._undo[-1].group is step.group:
+            earlier = self._undo.pop()
+            step = UndoStep(earlier.spans + step.spans, earlier.can_redo and step.can_redo, step.group)
+        self._undo.append(step)
+        self._redo.clear()
 
     def _take_captured(self) -> _Commit | None:
         commit, self._captured = self._captured, None
@@ -105,10 +123,11 @@ class UndoStack:
 
     # --- Undoing and redoing
 
-    def expects_step(self, last: NoteId) -> bool:
-        """Return whether the commit with this last note has yet to be signed, and may then be a step."""
+    def expected_step(self, last: NoteId) -> UndoStep | None:
+        """Return the step, without events, that the commit with this last note may become once it is signed."""
         with self._lock:
-            return last in self._announced and self._announced[last].barrier is None
+            commit = self._announced.get(last)
+            return UndoStep((), commit.can_redo, commit.group) if commit and not commit.barrier else None
 
     def newest(self, *, redo: bool) -> UndoStep | None:
         with self._lock:
@@ -125,4 +144,4 @@ class UndoStack:
             if not step.can_redo:
                 self._redo.clear()
             elif written:
-                target.append(step._replace(span=written))
+                target.append(step._replace(spans=(written,)))
