@@ -146,6 +146,20 @@ class Operations:
         In Python, use `on_status`, unless you want an iterator.
         """
 
+    @operation("status", raises=(NotFoundError,))
+    async def unsynced(self, table: str) -> list[Values]:
+        """Return the keys of a table's rows that no other device is known to have as they are, with attachments.
+
+        A device that is alone lists every row. Deleted rows are not listed.
+        """
+
+    @operation("status", raises=(NotFoundError,), endless=True)
+    def follow_unsynced(self, table: str) -> AsyncIterator[list[Values]]:
+        """Yield the result of `unsynced` now and whenever it changes, until the node closes.
+
+        In Python, use `on_unsynced`, unless you want an iterator.
+        """
+
     @operation("status", reads=True)
     async def metrics(self) -> list[MetricView]:
         """Return the node's metrics. A stopped node reports only those derived from its database."""
@@ -625,11 +639,16 @@ class Operations:
         """
 
     @operation("conflicts", raises=(NotFoundError,))
-    async def explain_conflicts(self, conflict_ids: Sequence[str]) -> list[ConflictCard]:
+    async def explain_conflicts(
+        self, conflict_ids: Sequence[str], *, labels: Mapping[str, str] | None = None
+    ) -> list[ConflictCard]:
         """Explain conflicts for a person: what happened, how the versions differ, and what each choice would do.
 
         A card covers all the open conflicts that have one cause, or are between the same transactions. Several
         conflicts of one migration give a card for all of them. Returns at most 100 cards, and changes nothing.
+
+        `labels` has the names that an application's users know: for `table.column`, and for one row of `table`, as in
+        `{"acct": "account", "entries": "entry/entries", "entries.amt": "amount"}`. With it, cards show no ids.
         """
 
     @operation("conflicts", raises=(NotFoundError, RegistrationError, MembershipError, IdentityError), waits=True)

@@ -20,6 +20,11 @@ def row_name(key: Mapping[str, Any], columns: Mapping[str, Any]) -> str:
 
     The name is untrusted text, so escape it for display.
     """
+    return readable_name(key, columns) or key_text(without_origin(without_internal(key)))
+
+
+def readable_name(key: Mapping[str, Any], columns: Mapping[str, Any]) -> str:
+    """Return the name of a row that has readable text, or else an empty string."""
     key = without_origin(without_internal(key))
     cells = {**key, **without_origin(without_internal(columns))}
     # Never show columns such as `password` or `token`.
@@ -29,7 +34,7 @@ def row_name(key: Mapping[str, Any], columns: Mapping[str, Any]) -> str:
         # Hashes, timestamps and JSON are skipped, except in a column such as `title` or `name`.
         if name.lower() in _NAMING or not _MACHINE_TEXT.match(text):
             return f"“{text}”" if len(text) <= NAME_CHARACTERS else f"“{text[: NAME_CHARACTERS - 1].rstrip()}…”"
-    return key_text(key)
+    return ""
 
 
 def row_noun(table: str) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Self, Unpack
 
-from meshnode.api.views.common import ChangeView, NoticeView
+from meshnode.api.views.common import ChangeView, NoticeView, Values
 from meshnode.api.views.conflicts import ConflictView
 from meshnode.api.views.pairing import PairingState
 from meshnode.api.views.replication import SyncStatus
@@ -156,6 +156,12 @@ class BlockingNode(BlockingTables[Node]):
         """Call `callback` with the state of sync, now and whenever it changes."""
         return self.subscribe(lambda node: node.follow_status(), callback, failed)
 
+    def on_unsynced(
+        self, callback: Callable[[list[Values]], object], table: str, *, failed: ErrorCallback | None = None
+    ) -> Subscription[list[Values]]:
+        """Call `callback` with the keys of a table's rows that no other device has, now and whenever they change."""
+        return self.subscribe(lambda node: node.follow_unsynced(table), callback, failed)
+
     def pairing(self, callback: Callable[[PairingState], object]) -> Pairing:
         """Return an object that pairs this device with another, and calls `callback` with each state."""
         self.refuse_ended()
@@ -216,6 +222,7 @@ class BlockingNode(BlockingTables[Node]):
     follow_notices = blocking_stream(Node.follow_notices)
     follow_query = blocking_stream(Node.follow_query)
     follow_status = blocking_stream(Node.follow_status)
+    follow_unsynced = blocking_stream(Node.follow_unsynced)
     forget = blocking(Node.forget)
     forget_versions = blocking(Node.forget_versions)
     frontier = blocking(Node.frontier)
@@ -272,6 +279,7 @@ class BlockingNode(BlockingTables[Node]):
     status = blocking(Node.status)
     sync_state = blocking(Node.sync_state)
     tables = blocking(Node.tables)
+    unsynced = blocking(Node.unsynced)
     verify = blocking(Node.verify)
     versions = blocking(Node.versions)
     vouch = blocking(Node.vouch)

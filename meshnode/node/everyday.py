@@ -8,7 +8,7 @@ TASKS: Final = {
     "Use typed tables": "table transaction add_attachment read_attachment",
     "Query": "query live on_live until",
     "Add and remove devices": "pairing invite join members set_role retire move_to_new_mesh leave",
-    "Show the state of sync": "on_status wait_synced",
+    "Show the state of sync": "on_status on_unsynced wait_synced",
     "Resolve conflicts": "conflicts explain_conflicts settle_conflicts",
     "Undo": "history revert",
     "Find a problem": "doctor",

@@ -25,7 +25,7 @@ from meshnode.admin.settings.service import store_policy
 from meshnode.admin.status import alerts
 from meshnode.admin.status.sending import log_unsent, send_last_save
 from meshnode.api.views.backup import BackupView, Progress
-from meshnode.api.views.common import IDENTITY_CHOICE_HINT, CheckReport
+from meshnode.api.views.common import IDENTITY_CHOICE_HINT, CheckReport, Values
 from meshnode.api.views.pairing import PairingState
 from meshnode.api.views.replication import SyncStatus
 from meshnode.engine.core import ancestry_periods
@@ -257,6 +257,13 @@ class Node(LocalNode):
         """
         self.refuse_ended()
         return subscribe_on_loop(self.follow_status(), callback, failed)
+
+    def on_unsynced(
+        self, callback: Callable[[list[Values]], object], table: str, *, failed: ErrorCallback | None = None
+    ) -> Subscription[list[Values]]:
+        """Call `callback` on the event loop with the result of `unsynced`, now and whenever it changes."""
+        self.refuse_ended()
+        return subscribe_on_loop(self.follow_unsynced(table), callback, failed)
 
     def pairing(self, callback: Callable[[PairingState], object]) -> Pairing:
         """Return an object that pairs this device with another, and calls `callback` on the loop with each state.

@@ -122,6 +122,8 @@ async def _rows(ask: Asker) -> None:
     await ask("import-rows", table=table, rows=rows)
     assert len(await ask("rows", table=table, limit=2, after={"id": {"$bytes": ""}})) == 2
     await ask("digest", table=table)
+    await ask("unsynced", table=table)
+    await ask("follow-unsynced", table=table, lines=1)
     await ask("set-indexes", table=table, indexes=[["n"]])
     await ask("follow-query", sql="SELECT 1", lines=1)
     await ask("remove", table=table, key=rows[0]["key"])

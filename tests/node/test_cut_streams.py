@@ -27,7 +27,8 @@ STREAMS = {
 
 def test_only_the_operations_that_wait_for_news_are_subscriptions():
     endless = {each.name for each in OPERATIONS if each.endless}
-    assert endless == {"changes", "conflict_changes", "follow_notices", "follow_query", "follow_status", "project"}
+    following = {"follow_notices", "follow_query", "follow_status", "follow_unsynced"}
+    assert endless == {"changes", "conflict_changes", "project", *following}
 
 
 def test_a_blocking_iterator_raises_and_a_subscription_ends(tmp_path):

@@ -15,9 +15,10 @@ from meshnode.admin.status.metrics import live_metrics, state_metrics, stored_me
 from meshnode.admin.status.overview import read_status
 from meshnode.admin.status.rules import Effect
 from meshnode.admin.status.summary import in_brief, with_states
+from meshnode.admin.status.unsynced_rows import unsynced_keys
 from meshnode.admin.status.verdicts import verdicts
 from meshnode.api import states
-from meshnode.api.views.common import FailureView, PeerView, Status
+from meshnode.api.views.common import FailureView, PeerView, Status, Values
 from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.metrics import MetricView
 from meshnode.api.views.reconcile import VerifyReport
@@ -93,12 +94,27 @@ class StatusService:
                 if not has_failed:
                     log_failure("reading the status", error)
                 current, has_failed = _failed_check(error), True
-            rest_s = max(_REST_S, _REST_FACTOR * (time.monotonic() - began))
+            rest_s = _rest_after(began)
             if current != last:
                 yield (last := current)
-            await asyncio.sleep(min(rest_s, _LONGEST_REST_S))
+            await asyncio.sleep(rest_s)
             if not has_failed:
                 await runtime.storage.changed.wait(changed, runtime.poll_s or _IDLE_S)
+
+    async def unsynced(self, table: str) -> list[Values]:
+        await self._runtime.files.flush()  # include recent SQL writes to adopted files
+        return await self._mesh.read(lambda mesh: unsynced_keys(mesh, table))
+
+    async def follow_unsynced(self, table: str) -> AsyncIterator[list[Values]]:
+        runtime, last = self._runtime, None
+        while not runtime.closed:
+            changed, began = runtime.storage.changed.listen(), time.monotonic()
+            current = await self._mesh.read(lambda mesh: unsynced_keys(mesh, table))
+            rest_s = _rest_after(began)
+            if current != last:
+                yield (last := current)
+            await asyncio.sleep(rest_s)
+            await runtime.storage.changed.wait(changed, runtime.poll_s or _IDLE_S)
 
     async def _counting_cards(self, status: Status) -> Status:
         if not status.conflicts.certain + status.conflicts.possible:
@@ -173,6 +189,11 @@ class StatusService:
             lambda tx: stored_metrics(self._mesh.snapshot(tx, peer_states), path, running=True)
         )
         return [*stored, *of_status, *live_metrics(storage, self._mesh.network)]
+
+
+def _rest_after(began: float) -> float:
+    """Return how long a subscriber pauses after a reading."""
+    return min(max(_REST_S, _REST_FACTOR * (time.monotonic() - began)), _LONGEST_REST_S)
 
 
 def _failed_check(error: Exception) -> SyncStatus:

@@ -1,8 +1,9 @@
 """What other packages may read about the rows of adopted files. `state` defines the terms."""
 
-from meshnode.app_files.adoption.state.base_rows import BaseRow, Hidden, Role, linked
+from meshnode.app_files.adoption.state.base_rows import BaseRow, Hidden, Role, linked, unsigned_rows
 from meshnode.app_files.adoption.state.base_rows import get as base_of
 from meshnode.app_files.adoption.state.base_rows import page as base_page
+from meshnode.app_files.adoption.state.base_rows import pages as base_pages
 from meshnode.app_files.adoption.state.base_rows import read as read_base
 from meshnode.app_files.adoption.state.bindings import Binding, BoundTable, read_binding, read_bindings
 from meshnode.app_files.adoption.state.store_rows import StoreRow
@@ -19,10 +20,12 @@ __all__ = [
     "Workspace",
     "base_of",
     "base_page",
+    "base_pages",
     "linked",
     "mesh_schema",
     "read_base",
     "read_binding",
     "read_bindings",
     "stored_row",
+    "unsigned_rows",
 ]

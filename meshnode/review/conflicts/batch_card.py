@@ -15,6 +15,7 @@ from meshnode.mesh.retention.adoption_copies import BACKUPS
 from meshnode.model.formatting import pluralize
 from meshnode.review.conflicts.cards import COUNT, CURRENT, DISMISS, OF_FILE
 from meshnode.review.conflicts.causes import Batch, Causes, Group
+from meshnode.review.conflicts.labels import Labels
 
 KEEP_ALL: Final = "keep-all"
 COUNT_ALL: Final = "count-all"
@@ -55,11 +56,12 @@ def parts(causes: Causes, batch: Batch) -> list[Group]:
     return causes.groups([*filter(None, (conflict_store.get(causes.tx, each) for each in open_ids(causes, batch)))])
 
 
-def title(batch: Batch, count: int) -> str:
+def title(batch: Batch, count: int, words: Labels) -> str:
     if batch.copy:
         return f"A restored or replaced file: {pluralize(count, 'conflict')}"
     if batch.column:
-        return f"Equal counts in {batch.column} of {batch.table}: {pluralize(count, 'conflict')}"
+        place = f"{words.column(batch.table, batch.column)} of {words.several(batch.table)}"
+        return f"Equal counts in {place}: {pluralize(count, 'conflict')}"
     version = f" to version {batch.version.label}" if batch.version else ""
     return f"The application's migration{version}: {pluralize(count, 'conflict')}"
 
@@ -68,12 +70,14 @@ def view(causes: Causes, batch: Batch, named: Sequence[Group], part: ConflictCar
     """Return the batch's card if several parts are named. Otherwise add its choices to the `part`'s own card."""
     ids = [*dict.fromkeys([*(x for each in named for x in each.ids), *map(bytes.hex, open_ids(causes, batch))])]
     cause = _cause(batch)
-    choices = list(_choices(batch, part, len(ids))) if len(ids) > len(part.conflicts) else []
+    choices = list(_choices(batch, part, len(ids), causes.labels)) if len(ids) > len(part.conflicts) else []
     if len(named) == 1:
         return replace(part, summary=f"{cause} Here, {part.summary}", choices=[*part.choices, *choices])
     shown = "".join(f" Shown now: {each.heading}." for each in part.sides if each.shown)
     summary = f"{cause} For example, in {causes.phrase(named[0].row)}: {part.summary}{shown}"
-    return replace(part, conflicts=ids, title=title(batch, len(ids)), summary=summary, sides=[], choices=choices)
+    return replace(
+        part, conflicts=ids, title=title(batch, len(ids), causes.labels), summary=summary, sides=[], choices=choices
+    )
 
 
 def _cause(batch: Batch) -> str:
@@ -82,7 +86,7 @@ def _cause(batch: Batch) -> str:
     return _EQUAL_COUNTS if batch.column else _MIGRATED
 
 
-def _choices(batch: Batch, part: ConflictCard, count: int) -> Iterator[CardChoice]:
+def _choices(batch: Batch, part: ConflictCard, count: int, words: Labels) -> Iterator[CardChoice]:
     """Yield the choices for a whole batch, going by those that one of its parts has."""
     offered = {each.name for each in part.choices}
     if offered - {DISMISS}:
@@ -91,7 +95,8 @@ def _choices(batch: Batch, part: ConflictCard, count: int) -> Iterator[CardChoic
         )
         yield CardChoice(name=KEEP_ALL, label=labels(batch)[KEEP_ALL], effect=effect)
     if offers(batch, COUNT_ALL) and COUNT in offered:
-        effect = f"Adds up the devices' changes to {batch.column} in all {count:,} such conflicts, on every device."
+        column = words.column(batch.table, batch.column)
+        effect = f"Adds up the devices' changes to {column} in all {count:,} such conflicts, on every device."
         yield CardChoice(name=COUNT_ALL, label=labels(batch)[COUNT_ALL], effect=effect)
     if offers(batch, FILE_ALL) and offered - {DISMISS}:
         effect = f"Writes what the file had in all {count:,} conflicts, on every device. Rows that are new to it stay."

@@ -20,7 +20,6 @@ from meshnode.errors import NotFoundError, RegistrationError, UsageError
 from meshnode.model.blobs import reference_in
 from meshnode.model.conflict import Kind, Side, Status
 from meshnode.model.formatting import key_text, pluralize, quoted
-from meshnode.model.row_names import row_name
 from meshnode.model.tokens import without_internal
 from meshnode.review.conflicts import counting, moved_edits, resolution
 from meshnode.review.conflicts.causes import DELETED, Group
@@ -98,6 +97,7 @@ class Card:
         self._rows = [group.row]  # what the card is about
         self._noun = scope.causes.noun(group.row)  # recipe
         self._phrase = scope.causes.phrase(group.row)  # the recipe “Bread”
+        self._column = scope.causes.column(group.lead.row, group.lead.column)
         self._removal = scope.causes.removal_in(group)
         # An orphan's card is normally about its missing parent. It is about the orphan if that parent is unknown.
         self._lacks_parent = group.lead.kind is Kind.ORPHAN and group.lead.row == group.row
@@ -140,6 +140,12 @@ class Card:
     def _is_open(self) -> bool:
         return any(each.is_open for each in self._group.entries)
 
+    def _label(self, column: str) -> str:
+        return self._causes.column(self._lead.row, column)
+
+    def _key_phrase(self, key: str) -> str:
+        return f"the key {key}" if self._causes.labels.shows_keys else "another key"
+
     def _sides(self) -> list[CardSide]:
         return card_sides(self._causes, self._group)
 
@@ -163,10 +169,10 @@ class Card:
     def _title(self) -> str:
         lead, row = self._lead, self._group.row
         subject = (
-            _SUBJECTS.get(lead.kind, "").format(removed=self._removal.state) or f"different values for {lead.column}"
+            _SUBJECTS.get(lead.kind, "").format(removed=self._removal.state) or f"different values for {self._column}"
         )
         if lead.detail.is_rival_child:
-            name = row_name(queries.key_of(row.key), lead.detail.first.value)
+            name = self._causes.name_with(row, lead.detail.first.value)
             return f"{self._noun.capitalize()} {name}: same key as another"
         if self._lacks_parent:
             subject = "belongs to a missing row"
@@ -177,17 +183,17 @@ class Card:
         elif lead.detail.has_chosen_key:
             subject = "two different keys"
         elif lead.is_unconverted:
-            subject = f"{lead.column} was not converted"
+            subject = f"{self._column} was not converted"
         elif lead.detail.doubts_total:
-            subject = f"{lead.column} may be wrong"
+            subject = f"{self._column} may be wrong"
         elif self._causes.is_equal_count(lead):
-            subject = f"equal counts in {lead.column}"
+            subject = f"equal counts in {self._column}"
         elif lead.is_suspected_delete:
             subject = "may have been deleted"
         elif lead.kind is Kind.SAME_ID:
             subject = f"same id as {self._causes.name(lead.rival)}"
         elif lead.kind is Kind.UNIQUE and lead.detail.clashing:
-            subject = f"two with the same {' and '.join(lead.detail.clashing)}"
+            subject = f"two with the same {' and '.join(map(self._label, lead.detail.clashing))}"
         return f"{self._noun.capitalize()} {self._causes.name(row)}: {subject}"
 
     def _sentences(self) -> Iterator[str]:
@@ -199,12 +205,12 @@ class Card:
         if self._lead.detail.is_rival_child:
             return  # what has since become of the key concerns another row
         if self._new_key:
-            yield f"It now has the key {self._new_key}."
+            yield f"It now has {self._key_phrase(self._new_key)}."
         elif self._removal.new_key:
-            yield f"It was given the key {self._removal.new_key}."
+            yield f"It was given {self._key_phrase(self._removal.new_key)}."
         if kind is Kind.CELL and self._causes.is_missing(row) and not self._lead.detail.is_unchecked_row:
             key = self._causes.removal(row).new_key
-            fate = f"given the key {key}" if key else "deleted, hidden or given another key"
+            fate = f"given {self._key_phrase(key)}" if key else "deleted, hidden or given another key"
             yield f"The {self._noun} has since been {fate}."
         if kind is Kind.INVALID and self._causes.is_missing(row):
             earlier = "" if self._has_valid_version() else ", and no earlier version of it is available"
@@ -219,7 +225,7 @@ class Card:
         """Return a sentence for a conflict that is not simply two concurrent writes, or an empty string."""
         lead = self._lead
         if self._awaits_upgrade:
-            return f"This device still has {lead.column} in the old format. Upgrade its application, and then decide."
+            return f"This device still has {self._column} in the old format. Upgrade its application, and then decide."
         if not lead.certain:
             return "It is unknown whether the later author had seen the earlier change."
         if lead.is_unconverted:
@@ -235,7 +241,7 @@ class Card:
         """Return a sentence with the values from which a migration would have computed the cell, if there are any."""
         lead, workspace = self._lead, self._scope.workspace
         values = file_resolution.dropped_values(workspace, lead.row, lead.column) if workspace and lead.column else {}
-        parts = [f"{name} was {brief(value) or 'set'}" for name, value in values.items()]
+        parts = [f"{self._label(name)} was {brief(value) or 'set'}" for name, value in values.items()]
         return f"Before the migration, {' and '.join(parts)}." if parts else ""
 
     # --- Plans
@@ -353,7 +359,7 @@ class Card:
             # The text is empty if the value is no longer available, or does not fit in a sentence.
             text = self._causes.value_text(row, column, each.loaded.value) if each.loaded.kept else ""
             text = text or f"{each.owner} version"
-            effect = f"Leaves {column} as {text}" if each.shown else f"Changes {column} to {text}"
+            effect = f"Leaves {self._column} as {text}" if each.shown else f"Changes {self._column} to {text}"
             effect += ", without converting it," if each.entry.active and each.side is each.entry.sides[0] else ""
             label = f"{'Keep' if each.shown else 'Use'} {each.owner} version"
             rest = [entry for entry in entries if entry is not each.entry]
@@ -364,14 +370,16 @@ class Card:
             return  # no other value can be written
         if (total := counting.counted_value(self._causes, self._group)) is not None:
             label = "Count both" if len(versions) == 2 else f"Count all {len(versions)}"
-            effect = f"Adds up the changes, and sets {column} to {total!s} on every device."
+            effect = f"Adds up the changes, and sets {self._column} to {total!s} on every device."
             yield Option(COUNT, label, effect, [Pick(self._lead, {column: total})], entries[1:])
         if not any(each.shown for each in versions):
-            picks, effect = [Pick(self._lead, {column: now})], f"Leaves {column} as it is now, on every device."
+            picks, effect = [Pick(self._lead, {column: now})], f"Leaves {self._column} as it is now, on every device."
             yield Option("keep", "Keep the later version", effect, picks, entries[1:], is_current=True)
         start = next((each for each in (now, *(each.loaded.value for each in versions)) if each is not None), None)
         if column not in self._causes.parent_names(row, {column: start}):  # a user cannot type a foreign key
-            yield from _value_option("Write another value", f"Sets {column} to what you enter, on every device.", start)
+            yield from _value_option(
+                "Write another value", f"Sets {self._column} to what you enter, on every device.", start
+            )
 
     def _for_delete(self) -> Iterator[Option]:
         """Offer to keep the row with everything that depends on it, or to delete all that."""
@@ -427,7 +435,8 @@ class Card:
         cells = by_rule or (None if workspace is None else file_resolution.free_values(workspace, lead.row))
         if cells:
             values = (
-                f"{name} {brief(value) or 'with a number added'}" for name, value in without_internal(cells).items()
+                f"{self._label(name)} {brief(value) or 'with a number added'}"
+                for name, value in without_internal(cells).items()
             )
             effect = (
                 f"Gives {loser} the {' and '.join(values)}, and shows it{children} beside {winner} on every device."
@@ -442,9 +451,9 @@ class Card:
             effect = f"Shows {loser}{children} on every device, and hides {winner}{below and f' with {below}'}."
             yield _version_option(hidden, f"Show only {loser}", f"{effect} {_RECOVERABLE}")
         if workspace is not None and (column := _editable_column(lead)):
-            effect = f"Gives {loser} the {column} that you enter, and shows both on every device."
+            effect = f"Gives {loser} the {self._label(column)} that you enter, and shows both on every device."
             start = {**lead.detail.first.value, **(cells or {})}.get(column)
-            yield from _value_option(f"Keep both, and choose the {column}", effect, start)
+            yield from _value_option(f"Keep both, and choose the {self._label(column)}", effect, start)
 
     def _for_same_id(self) -> Iterator[Option]:
         """Offer a new id for a row that is hidden because another device's row has the same one."""
@@ -472,9 +481,11 @@ class Card:
             # For a row that fails its checks, picking the refused side restores its last valid version.
             yield Option("keep", "Restore the last valid version", effect, [Pick(lead, refused)])
         if workspace is not None and (column := _editable_column(lead)):
-            effect = f"Sets {column} to what you enter, and shows the corrected {self._noun} on every device."
+            effect = (
+                f"Sets {self._label(column)} to what you enter, and shows the corrected {self._noun} on every device."
+            )
             start = lead.detail.first.value.get(column)
-            yield from _value_option(f"Correct the {column}", effect, "" if start is None else start)
+            yield from _value_option(f"Correct the {self._label(column)}", effect, "" if start is None else start)
         if not valid.is_write:
             # The second side stands for a delete, both of the refused row and of each child that is hidden with it.
             picks = [Pick(each, each.sides[1]) for each in self._group.entries]

@@ -4,7 +4,7 @@ This module does not load the engine.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Container, Hashable, Iterable, Sequence
+from collections.abc import Container, Hashable, Iterable, Iterator, Sequence
 from functools import cache, cached_property
 from itertools import chain
 from typing import Any, Final, NamedTuple
@@ -21,11 +21,12 @@ from meshnode.model.conflict import ID_BYTES, Kind, Side
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.membership import Membership
-from meshnode.model.row_names import row_name, row_noun
+from meshnode.model.row_names import readable_name
 from meshnode.model.schema_records import MergeRule
 from meshnode.model.site import short_text
 from meshnode.model.tokens import without_internal
 from meshnode.review.conflicts import versions
+from meshnode.review.conflicts.labels import Labels
 from meshnode.review.conflicts.rows_behind import RowsBehind
 from meshnode.review.conflicts.value_display import brief
 from meshnode.runtime.site_lookup import named_sites
@@ -97,8 +98,8 @@ def text_id(cause: object) -> str:
 class Causes:
     """Groups and describes the conflicts of one snapshot."""
 
-    def __init__(self, tx: Tx, membership: Membership, *, thorough: bool = False) -> None:
-        self.tx, self.thorough = tx, thorough
+    def __init__(self, tx: Tx, membership: Membership, labels: Labels | None = None, *, thorough: bool = False) -> None:
+        self.tx, self.labels, self.thorough = tx, labels or Labels(), thorough
         self.family = RowFamily(tx, thorough=thorough)
         self.rows_behind = RowsBehind(tx)
         self.name = cache(self._name)
@@ -294,13 +295,14 @@ class Causes:
         return self._tables.numbered(self.tx, row.table_no).text
 
     def noun(self, row: RowId) -> str:
-        return row_noun(self.table(row))
+        return self.labels.noun(self.table(row))
+
+    def column(self, row: RowId, name: str | None) -> str:
+        return self.labels.column(self.table(row), name or "")
 
     def phrase(self, row: RowId) -> str:
         """Name a row in a sentence: `the recipe “Bread”`."""
-        noun = self.noun(row)
-        # If the table's name gives no noun, say "the TABLE row".
-        return f"the {f'{self.table(row)} row' if noun == 'row' else noun} {self.name(row)}"
+        return f"the {self.labels.one(self.table(row))} {self.name(row)}"
 
     def phrases(self, rows: Iterable[RowId]) -> str:
         """Name any number of rows in a sentence, by table."""
@@ -309,7 +311,7 @@ class Causes:
             by_table[row.table_no].append(row)
         for group in by_table.values():
             names = ", ".join(map(self.name, group[:_NAMED_ROWS])) + (", …" if len(group) > _NAMED_ROWS else "")
-            plural = self.table(group[0]) + (" rows" if self.noun(group[0]) == "row" else "")
+            plural = self.labels.several(self.table(group[0]))
             parts.append(self.phrase(group[0]) if len(group) == 1 else f"{len(group):,} {plural} ({names})")
         return " and ".join(parts)
 
@@ -345,7 +347,14 @@ class Causes:
         return f"{self.name(row)} into {next(parents, 'another row')}"
 
     def _name(self, row: RowId) -> str:
-        return row_name(queries.key_of(row.key), self.values(row))
+        return self.name_with(row, self.values(row))
+
+    def name_with(self, row: RowId, values: dict[str, Any]) -> str:
+        return self.labels.row(self.table(row), queries.key_of(row.key), values, self._readable_parents(row))
+
+    def _readable_parents(self, row: RowId) -> Iterator[str]:
+        names = (readable_name({}, self.values(each)) for each in self._needed_parents(row))
+        yield from filter(None, names)
 
     @cached_property
     def _devices(self) -> dict[bytes, str]:
@@ -400,20 +409,21 @@ class Causes:
     def summary(self, entry: Conflict) -> str:
         """Say in one sentence what the two devices did."""
         row, noun, (first, second) = entry.row, self.noun(entry.row), map(self.device, entry.sides)
+        column = self.column(row, entry.column)
         match entry.kind:
             case _ if entry.detail.used_stale_id:
                 text = f"{first} changed {self.phrase(row)} by an id that sync had moved, perhaps meaning another"
             case Kind.CELL if entry.is_unconverted:
-                text = f"A migration converted {entry.column}, but missed {self.phrase(row)}"
+                text = f"A migration converted {column}, but missed {self.phrase(row)}"
             case Kind.CELL if entry.is_computed_total:
-                text = f"Rows behind {entry.column} were merged, hidden or restored, so triggers compute another value"
+                text = f"Rows behind {column} were merged, hidden or restored, so triggers compute another value"
             case Kind.CELL if entry.detail.is_unchecked_row:
                 text = (
-                    f"The node could not check {entry.column} after it merged, hid or restored {self.phrase(row)}. "
+                    f"The node could not check {column} after it merged, hid or restored {self.phrase(row)}. "
                     "Correct that total in the application if it is wrong, and dismiss this"
                 )
             case Kind.CELL if entry.detail.doubts_total:
-                text = f"Rows behind {entry.column} were merged, hidden or restored, and the node could not check it"
+                text = f"Rows behind {column} were merged, hidden or restored, and the node could not check it"
             case Kind.CELL:
                 text = self._cell_summary(entry)
             case Kind.DELETE if entry.is_suspected_delete:
@@ -460,8 +470,8 @@ class Causes:
 
     def _cell_summary(self, entry: Conflict) -> str:
         """Say what each device wrote. Omit the values if one is unavailable or too long, or if they look the same."""
-        column, (first, second) = entry.column or "", map(self.device, entry.sides)
-        one, other = (self.value_text(entry.row, column, side.value) if side.kept else "" for side in entry.sides)
+        column, (first, second) = self.column(entry.row, entry.column), map(self.device, entry.sides)
+        one, other = (self.value_text(entry.row, entry.column or "", x.value) if x.kept else "" for x in entry.sides)
         shows_values = one and other and one != other
         if first == second:  # as from two threads, or before and after a restore
             if others := self._replaced_devices(entry):
@@ -511,6 +521,7 @@ class Causes:
     def _clash(self, entry: Conflict) -> str:
         """Name the unique value that two rows share: `the name “Bread”`."""
         # `clashing` has the unique columns, and is empty if none were recorded.
-        values = entry.detail.first.value
-        cells = (f"{name} {self.value_text(entry.row, name, values.get(name))}" for name in entry.detail.clashing)
+        row, values = entry.row, entry.detail.first.value
+        names = entry.detail.clashing if self.labels.shows_keys or entry.kind is not Kind.SAME_ID else ()
+        cells = (f"{self.column(row, name)} {self.value_text(row, name, values.get(name))}" for name in names)
         return f"the {' and '.join(cells) or ('same id' if entry.kind is Kind.SAME_ID else 'same value')}"

@@ -54,7 +54,7 @@ class JointCard(Card):
         return super()._find_option(choice, value)
 
     def _title(self) -> str:
-        columns = dict.fromkeys(each.lead.column or "" for each in self._groups)
+        columns = dict.fromkeys(self._causes.column(each.lead.row, each.lead.column) for each in self._groups)
         if "" in columns:
             removals = (each._removal.state for each in self._parts if each._lead.column is None)
             subject = f"{' or '.join(dict.fromkeys(removals))} on one device, changed on another"
@@ -103,9 +103,9 @@ class JointCard(Card):
             yield self._counted(counts)
         # In one row, such as a text and the time of its edit, the user may still want to merge the text by hand.
         if len(self._rows) == 1:
-            effect = f"Sets {self._lead.column} to what you enter, on every device. The other columns stay undecided."
+            effect = f"Sets {self._column} to what you enter, on every device. The other columns stay undecided."
             own = (each for each in of_parts[0] if each.name == VALUE)
-            yield from (replace(each, label=f"Write another {self._lead.column}", effect=effect) for each in own)
+            yield from (replace(each, label=f"Write another {self._column}", effect=effect) for each in own)
 
     def _joined(self, chosen: Sequence[Option], sites: Sequence[bytes]) -> Option:
         """Return the option that makes one choice in each part."""

@@ -1,7 +1,7 @@
 """Operations that explain, resolve and acknowledge conflicts (protocol §5.9)."""
 
 from collections import defaultdict
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -32,6 +32,7 @@ from meshnode.review.conflicts.cards import VALUE, Card, own_cells
 from meshnode.review.conflicts.causes import Batch, Causes, Group
 from meshnode.review.conflicts.conflict_queries import content_id_of, listed_sides, shown_side, stored_conflicts
 from meshnode.review.conflicts.joint_card import card_for
+from meshnode.review.conflicts.labels import ApplicationLabels, Labels
 from meshnode.review.conflicts.plans import Pick, Plan, Scope, choose_origin, needs_file
 from meshnode.review.conflicts.resolution import acknowledge
 from meshnode.runtime.runtime import Runtime
@@ -86,7 +87,10 @@ class ConflictService:
         preferred = None if isinstance(choice, dict) else site_text(choice)
         return await self._runtime.storage.read(lambda tx: _receipt(tx, named.id, preferred, event_id))
 
-    async def explain_conflicts(self, conflict_ids: Sequence[str]) -> list[ConflictCard]:
+    async def explain_conflicts(
+        self, conflict_ids: Sequence[str], *, labels: Mapping[str, str] | None = None
+    ) -> list[ConflictCard]:
+        words = Labels() if labels is None else ApplicationLabels(labels)
         is_encrypted = self._runtime.storage.file.key is not None  # then it writes no plain copies
         cards = await self._whole_file_cards(conflict_ids, None if is_encrypted else self._runtime.home.path)
         groups = await self._groups(conflict_ids, without=cards)
@@ -97,10 +101,10 @@ class ConflictService:
             named[batches[at] or at] += card
         if len(first) > CARDS_PER_CALL:
             raise UsageError(f"at most {CARDS_PER_CALL} cards can be explained at once, and these make {len(first)}")
-        views = await self._for_each_card([*first.values()], Card.view, writes=False)
+        views = await self._for_each_card([*first.values()], Card.view, words, writes=False)
 
         def complete(tx: Tx) -> list[ConflictCard]:
-            causes = Causes(tx, self._runtime.membership(tx))
+            causes = Causes(tx, self._runtime.membership(tx), words)
             return [
                 batch_card.view(causes, key, named[key], view) if isinstance(key, Batch) else view
                 for key, view in zip(
@@ -164,7 +168,8 @@ class ConflictService:
         still_open = {each.hex() for each in await self._read(partial(batch_card.open_ids, batch=batch))}
         refusals = [each.text for each in receipts if not each.settled and still_open.intersection(each.conflicts)]
         text = f"{len(refusals):,} stay open: {refusals[0]}" if refusals else batch_card.labels(batch)[choice]
-        return SettleReceipt(conflicts=ids, title=batch_card.title(batch, len(ids)), settled=not refusals, text=text)
+        title = batch_card.title(batch, len(ids), Labels())
+        return SettleReceipt(conflicts=ids, title=title, settled=not refusals, text=text)
 
     async def _batches(self, cards: Sequence[list[Group]]) -> list[Batch | None]:
         """Return the batch of which each card is a part, or None."""
@@ -211,7 +216,7 @@ class ConflictService:
         return await self._runtime.storage.read(read)
 
     async def _for_each_card[T](
-        self, cards: Sequence[list[Group]], job: Callable[[Card], T], *, writes: bool
+        self, cards: Sequence[list[Group]], job: Callable[[Card], T], words: Labels | None = None, *, writes: bool
     ) -> list[T]:
         """Run a job on each card, and return the results in their order."""
 
@@ -229,21 +234,23 @@ class ConflictService:
             batch_no = at if is_alone else at // _CELLS_AT_ONCE
             batches[table_no, is_alone, batch_no].append(at)  # each batch is one transaction
         for (table_no, _, _), indexes in batches.items():
-            results |= await self._in_scope(table_no, partial(run, indexes), writes=writes)
+            results |= await self._in_scope(table_no, partial(run, indexes), words, writes=writes)
         return [results[at] for at in sorted(results)]
 
-    async def _in_scope[T](self, table_no: int, job: Callable[[Scope], T], *, writes: bool) -> T:
+    async def _in_scope[T](self, table_no: int, job: Callable[[Scope], T], words: Labels | None, *, writes: bool) -> T:
         """Run a job with the file that shows a table, or without it if there is none that can be used."""
         try:
             return await self._adoption.run_for_table(
-                table_no, lambda space, _: job(_scope(space.context, space.tx, space, writes=writes)), writes=writes
+                table_no,
+                lambda space, _: job(_scope(space.context, space.tx, space, words, writes=writes)),
+                writes=writes,
             )
         except (BusyError, NotFoundError) as error:
             # The table is not adopted, or its file is unavailable. Only choices that need the file fail with this text.
             problem = str(error)
 
         def run(context: Context, tx: Tx) -> T:
-            return job(_scope(context, tx, None, writes=writes)._replace(file_problem=problem))
+            return job(_scope(context, tx, None, words, writes=writes)._replace(file_problem=problem))
 
         if not writes:
             return await self._runtime.storage.transact(run)
@@ -255,9 +262,11 @@ def resolve(context: Context, conflict_id: bytes, choice: bytes | Values) -> Eve
     return context.transact(lambda tx: _resolve(_scope(context, tx, None), conflict_id, choice))
 
 
-def _scope(context: Context, tx: Tx, workspace: Workspace | None, *, writes: bool = True) -> Scope:
+def _scope(
+    context: Context, tx: Tx, workspace: Workspace | None, words: Labels | None = None, *, writes: bool = True
+) -> Scope:
     """Build the scope for decisions. Without `writes`, a preview skips the search of very large deletes."""
-    return Scope(context, Causes(tx, context.membership, thorough=writes), workspace)
+    return Scope(context, Causes(tx, context.membership, words, thorough=writes), workspace)
 
 
 def _with_reasons(tx: Tx, card: ConflictCard, groups: Sequence[Group]) -> ConflictCard:

@@ -122,7 +122,7 @@ class SideEffects:
     def _named(self, row: RowId) -> str:
         """Name a row together with its key, since two rows that clash often have one name."""
         phrase, key = self._causes.phrase(row), key_text(without_internal(queries.key_of(row.key)))
-        return phrase if key in phrase else f"{phrase} ({key})"
+        return phrase if key in phrase or not self._causes.labels.shows_keys else f"{phrase} ({key})"
 
 
 def _is_lost(old: BaseRow | None, new: BaseRow) -> bool:

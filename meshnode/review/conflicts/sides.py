@@ -132,7 +132,7 @@ def transaction_side(causes: Causes, groups: Sequence[Group], author: Side) -> C
         if group.lead.kind is Kind.CELL:
             versions = zip(candidates(causes, group), card_sides(causes, group), strict=False)
             side = [each for version, each in versions if version.side.site == author.site][-1]
-            column = group.lead.column or ""
+            column = causes.column(group.row, group.lead.column)
             (field,) = side.fields or [CardField(column=column, note=side.note)]
             fields.append(field if has_one_row else replace(field, column=f"{column} of {name}"))
             shown.append(side.shown)
@@ -225,8 +225,11 @@ def _with_fields(
 
     columns = without_origin(without_internal({**other, **cells}))
     names = [name for name in columns if name in clashing or name in parents or is_informative(name)]
+    names = [name for name in names if causes.labels.shows(causes.table(row), name) or name in parents]
     names.sort(key=lambda name: (name not in clashing, same_value(cells.get(name), other.get(name)), name))
-    shown = [replace(formatted(name), clashes=name in clashing) for name in names[:_COLUMNS]]
+    shown = [
+        replace(formatted(name), column=causes.column(row, name), clashes=name in clashing) for name in names[:_COLUMNS]
+    ]
     more = f"And {pluralize(len(names) - _COLUMNS, 'more column')}." if len(names) > _COLUMNS else ""
     return replace(side, fields=shown, note=more)
 

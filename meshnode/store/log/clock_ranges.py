@@ -11,10 +11,11 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 from meshnode.wire.stream_state import GroupName
 
-_AFTER: Final = (
+_BY_SITE: Final = (
     "FROM meshnode_log AS l JOIN meshnode_tables AS t ON t.no = l.table_no"
-    " WHERE l.site_no = (SELECT no FROM meshnode_sites WHERE site = ?) AND (l.physical, l.logical) > (?, ?)"
+    " WHERE l.site_no = (SELECT no FROM meshnode_sites WHERE site = ?)"
 )
+_AFTER: Final = f"{_BY_SITE} AND (l.physical, l.logical) > (?, ?)"
 
 
 type Bound = tuple[int, int] | None
@@ -47,6 +48,13 @@ def first_after(tx: Tx, group: GroupName, after: Hlc, *, after_position: int) ->
         (site, *map(to_sql, after), schema, table, after_position),
     ).fetchone()
     return None if found is None else Hlc(*map(from_sql, found))
+
+
+def positions_from(tx: Tx, group: GroupName, first: Hlc) -> list[int]:
+    """Return the positions of the group's events from a clock on."""
+    site, schema, table = group
+    sql = f"SELECT l.position {_BY_SITE} AND (l.physical, l.logical) >= (?, ?) AND t.schema = ? AND t.name = ?"
+    return [position for (position,) in tx.execute(sql, (site, *map(to_sql, first), schema, table))]
 
 
 def clock_at(tx: Tx, position: int) -> Hlc:
