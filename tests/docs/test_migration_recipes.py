@@ -13,7 +13,7 @@ from support.manual import blocks
 pytestmark = pytest.mark.needs("root", "ip")
 
 PAGE = "docs/migrating.md"
-PLAIN, ALEMBIC, ALEMBIC_ENV, DJANGO = blocks(PAGE, "python")
+PLAIN, ALEMBIC, ALEMBIC_ENV, ALEMBIC_WITH_OWN_ENGINE, DJANGO = blocks(PAGE, "python")
 FIRST_REVISION = """
 from alembic import op
 revision, down_revision = "9f1c", None
@@ -63,6 +63,17 @@ def test_an_alembic_rebuild_keeps_the_children(start, tmp_path):
     start(ALEMBIC.replace("version=2", "version=1"))
     (versions / "second.py").write_text(REBUILDING_REVISION)
     start(ALEMBIC)
+    assert count(tmp_path / "shop.db", "alembic_version WHERE version_num = '2b7e'") == 1
+    assert count(tmp_path / "shop.db", "item") == 1
+
+
+def test_an_env_py_that_makes_its_own_engine_keeps_the_children(start, tmp_path):
+    start("from alembic.config import main; main(['init', 'scripts'])")
+    env = tmp_path / "scripts" / "env.py"
+    env.write_text(env.read_text().replace("poolclass=pool.NullPool,", "poolclass=pool.NullPool, **config.attributes"))
+    for number, revision in enumerate((FIRST_REVISION, REBUILDING_REVISION), 1):
+        (env.parent / "versions" / f"{number}.py").write_text(revision)
+        start(ALEMBIC_WITH_OWN_ENGINE.replace("version=2", f"version={number}"))
     assert count(tmp_path / "shop.db", "alembic_version WHERE version_num = '2b7e'") == 1
     assert count(tmp_path / "shop.db", "item") == 1
 
