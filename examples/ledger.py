@@ -4,7 +4,7 @@ A *transfer* moves money between two accounts. It has a *leg* in each, and the t
 transaction, so other devices see all of it or none, one undo reverts it, and one choice settles its conflicts.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import date
@@ -98,12 +98,6 @@ class Ledger:
 
     def close(self) -> None:
         self._engine.dispose()
-
-    def on_balances(self, show: Callable[[list[Balance]], object]) -> None:
-        self.db.on_live(show, BALANCES, row=Balance)
-
-    def on_lines(self, show: Callable[[list[Line]], object]) -> None:
-        self.db.on_live(show, LINES, row=Line)
 
     def add_account(self, name: str) -> None:
         if not name:

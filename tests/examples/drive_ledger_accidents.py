@@ -6,20 +6,11 @@ import signal
 import subprocess
 import sys
 
-from drive_ledger_qt import (
-    FOLDER,
-    add_account,
-    add_transfer,
-    change_amount,
-    dialog,
-    launch,
-    lines,
-    open_card,
-    start_qt,
-    submit,
-    until,
-    use,
-)
+from drive_ledger_qt import FOLDER, add_account, add_transfer, change_amount, launch, lines, open_card, use
+from PySide6.QtCore import Qt
+from PySide6.QtWidgets import QListWidget
+from support import qt
+from support.qt import open_devices, press, says, start_qt, until
 
 
 class Computer:
@@ -38,26 +29,25 @@ class Computer:
         return database, set(home.iterdir()) - database
 
     def spend(self, memo):
-        until(lambda: len(self.window.accounts) >= 2)
+        until(lambda: len(self.window.accounts()) >= 2)
         add_transfer(self.window, memo, "Bank", "Food", 1)
 
-    def manage(self, action):
-        use(self.window, "Devices…")
-        assert submit(until(lambda: dialog(self.window)), action) is None
+    def remove(self, name, result):
+        dialog = open_devices(self.window)
+        devices = dialog.findChild(QListWidget)
+        (item,) = until(lambda: devices.findItems(name, Qt.MatchFlag.MatchStartsWith))
+        devices.setCurrentItem(item)
+        press(dialog, "Remove…")
+        press(dialog, "Yes")
+        says(dialog, result)
+        dialog.close()
 
     def memos(self):
         return sorted(line[0] for line in lines(self.window))
 
 
 def pair(desk, lap, *, replacing=False):
-    inviting, joining = use(desk.window, "Pair…"), use(lap.window, "Pair…")
-    submit(inviting, "Create an invite")
-    joining.invite.setText(inviting.invite.text())
-    assert submit(joining, "Join with this invite") is None
-    if replacing:
-        until(lambda: "replace the earlier device called lap" in inviting.message.text())
-        assert submit(inviting, "Yes") is None
-    until(lambda: not dialog(desk.window))
+    qt.pair(desk.window, lap.window, replacing=replacing)
 
 
 def both_show(desk, lap, memos):
@@ -74,7 +64,7 @@ def move_the_folder(desk, lap):
 
 def unpair_work_and_pair_again(desk, lap):
     before = desk.memos()
-    lap.manage("Unpair this computer")
+    lap.remove("lap", "This device no longer syncs.")
     lap.spend("unpaired")
     pair(desk, lap)
     both_show(desk, lap, [*before, "unpaired"])
@@ -83,7 +73,7 @@ def unpair_work_and_pair_again(desk, lap):
 def work_while_removed(desk, lap):
     before = desk.memos()
     lap.window.node.set_online(False)
-    desk.manage("Remove lap")
+    desk.remove("lap", "Removed lap.")
     lap.spend("removed")
     lap.window.node.set_online(True)
     until(lambda: lap.window.sync.text().startswith("This device is retired") and "removed" in lap.memos())
@@ -104,7 +94,7 @@ def reinstall_keeping_the_database(desk, lap):
     pair(desk, lap, replacing=True)
     until(lambda: lines(lap.window) == expected)
     until(lambda: lap.window.sync.text() == "1 conflict to decide")  # the outdated values share one card
-    assert submit(open_card(lap.window), "Keep the mesh's rows") is None
+    press(open_card(lap.window), "Keep the mesh's rows")
     both_show(desk, lap, [line[0] for line in expected])
     assert lines(lap.window) == expected
 
@@ -116,7 +106,7 @@ def delete_the_database(desk, lap):
         path.unlink()
     lap.launch()
     add_account(lap.window, "Cash")
-    until(lambda: desk.window.accounts == lap.window.accounts == ["Bank", "Cash", "Food"])
+    until(lambda: desk.window.accounts() == lap.window.accounts() == ["Bank", "Cash", "Food"])
     both_show(desk, lap, before)
 
 

@@ -3,38 +3,20 @@
 It is a separate program because a process can create only one QApplication, and tests must not fork after that.
 """
 
-import os
 import sys
-import time
-import traceback
 from contextlib import closing
 from pathlib import Path
 
 import platformdirs
-from ledger_qt import Dialog, Pairing, Window
-from PySide6.QtCore import Qt
-from PySide6.QtGui import QAction
+from ledger_qt import Dialog, Window
 from PySide6.QtTest import QTest
-from PySide6.QtWidgets import QApplication, QLabel, QPushButton
+from PySide6.QtWidgets import QApplication, QMessageBox
+from support.qt import action, pair, press, says, shown, start_qt, until
+
+from meshnode import qt
 
 FOLDER = Path(sys.argv[1])
-TIMEOUT_S = 20.0
 MARKUP = "<b>Fish</b> & chips"
-
-
-def until(condition):
-    deadline = time.monotonic() + TIMEOUT_S
-    while not (result := condition()):
-        assert time.monotonic() < deadline, [state(each) for each in QApplication.topLevelWidgets()]
-        QApplication.processEvents()
-        time.sleep(0.01)
-    return result
-
-
-def state(widget):
-    if isinstance(widget, Window):
-        return balances(widget), lines(widget), widget.sync.text(), widget.statusBar().currentMessage()
-    return [each.text() for each in widget.findChildren(QLabel)]
 
 
 def screenshot(widget, name):
@@ -50,9 +32,9 @@ def launch(name, folder=None):
     return window
 
 
-def cells(table):
-    items = map(table.topLevelItem, range(table.topLevelItemCount()))
-    return [tuple(map(item.text, range(table.columnCount()))) for item in items]
+def cells(model):
+    columns = range(model.columnCount())
+    return [tuple(model.index(row, column).data() for column in columns) for row in range(model.rowCount())]
 
 
 def balances(window):
@@ -71,28 +53,17 @@ def dialog(window):
 def use(window, text, memo=None):
     """Select a transfer, use a tool, and return the dialog that opens."""
     if memo:
-        (item,) = until(lambda: window.lines.findItems(memo, Qt.MatchFlag.MatchExactly, 1))
-        window.lines.setCurrentItem(item)
-    (action,) = [each for each in window.findChildren(QAction) if each.text() == text]
-    assert action.isEnabled()
-    action.trigger()
+        until(lambda: memo in [line[0] for line in lines(window)])
+        window.transfers.setCurrentIndex(window.lines.index([line[0] for line in lines(window)].index(memo), 0))
+    action(window, text).trigger()
     return dialog(window)
 
 
-def submit(form, text="Save"):
-    """Click a button and wait for its work. Return the message if the dialog stays open."""
+def submit(form):
+    """Save a form and wait for its work. Return the message if it stays open."""
     window = form.main
-    (found,) = [each for each in form.findChildren(QPushButton) if each.text() == text]
-    earlier = form.pairing.state if isinstance(form, Pairing) else None
-
-    def awaits_user():
-        if earlier is None:
-            return form.isEnabled()
-        now = form.pairing.state
-        return now is not earlier and (now.is_final or now.is_question or now.invite)
-
-    found.click()
-    until(lambda: not dialog(window) or awaits_user())
+    press(form, "Save")
+    until(lambda: not dialog(window) or form.isEnabled())
     return dialog(window) and form.message.text()
 
 
@@ -126,14 +97,14 @@ def both_show(desk, lap, bank, food, rent):
 
 
 def open_card(window):
-    until(window.resolve.isVisible)
-    window.resolve.click()
-    return until(lambda: dialog(window))
+    press(window, "Resolve…")
+    found = shown(window, qt.ConflictDialog)
+    until(lambda: found.card)
+    return found
 
 
 def write_separately(desk, lap):
     until(lambda: desk.sync.text() == lap.sync.text() == "Only on this device")
-    until(desk.welcome.isVisible)
     screenshot(desk, "first-launch")
     for window, names in (desk, ["Bank", "Rent"]), (lap, ["Food", "Bank"]):  # so that the ids collide
         for name in names:
@@ -146,15 +117,8 @@ def write_separately(desk, lap):
     form.close()
 
 
-def pair(desk, lap):
-    inviting, joining = use(desk, "Pair…"), use(lap, "Pair…")
-    joining.invite.setText("not an invite")
-    assert "invite" in submit(joining, "Join with this invite")
-    screenshot(joining, "pairing")
-    assert "Keep it secret" in submit(inviting, "Create an invite")
-    joining.invite.setText(inviting.invite.text())
-    assert submit(joining, "Join with this invite") is None
-    until(lambda: not dialog(desk))
+def pair_used_files(desk, lap):
+    pair(desk, lap, look=lambda dialog: screenshot(dialog, "pairing"))
     both_show(desk, lap, "-1,219.99", "19.99", "1,200.00")
     assert lines(desk) == [(MARKUP, "Bank", "Food", "19.99", ""), ("May", "Bank", "Rent", "1,200.00", "")]
 
@@ -164,12 +128,13 @@ def delete_and_undo(desk, lap):
     both_show(desk, lap, "-1,200.00", "0.00", "1,200.00")
     use(lap, "Toggle cleared", "May")
     until(lambda: lines(desk) == [("May", "Bank", "Rent", "1,200.00", "✓")])
-    use(desk, "Undo")  # its own delete, not lap's later change
+    use(desk, "&Undo")  # its own delete, not lap's later change
     both_show(desk, lap, "-1,219.99", "19.99", "1,200.00")
     assert [line[-1] for line in lines(lap)] == ["", "✓"]
     assert lap.selected().memo == "May"
-    use(desk, "Undo")  # refused, because lap has changed the transfer since
-    until(lambda: "cannot be undone" in desk.statusBar().currentMessage())
+    use(desk, "&Undo")  # refused, because lap has changed the transfer since
+    says(box := shown(desk, QMessageBox), "cannot be undone")
+    box.close()
 
 
 def change_one_transfer_twice(desk, lap):
@@ -183,9 +148,8 @@ def change_one_transfer_twice(desk, lap):
     card = open_card(desk)
     screenshot(card, "conflict")
     assert "“May”" in card.card.title
-    assert submit(card, "Use desk's changes") is None
+    press(card, "Use desk's changes")
     both_show(desk, lap, "-1,269.99", "19.99", "1,250.00")
-    assert not desk.resolve.isVisible()
 
 
 def change_a_deleted_transfer(desk, lap):
@@ -195,9 +159,9 @@ def change_a_deleted_transfer(desk, lap):
     lap.node.set_online(True)
     card = open_card(lap)
     screenshot(card, "deleted")
-    assert {each.textFormat() for each in card.findChildren(QLabel)} == {Qt.TextFormat.PlainText}
+    assert "id=" not in str(card.card)
     (keep,) = [choice.label for choice in card.card.choices if choice.name == "keep"]
-    assert submit(card, keep) is None
+    press(card, keep)
     both_show(desk, lap, "-1,275.00", "25.00", "1,250.00")
 
 
@@ -208,21 +172,10 @@ def close_while_a_write_waits(window):
     window.close()
 
 
-def fail(_kind, error, _trace):
-    """Exit on an error in a slot, which Qt would only print."""
-    traceback.print_exception(error)
-    os._exit(1)
-
-
-def start_qt():
-    sys.excepthook = fail
-    return QApplication([])
-
-
 def main():
     desk, lap = launch("desk"), launch("lap")
     write_separately(desk, lap)
-    pair(desk, lap)
+    pair_used_files(desk, lap)
     lap.close()  # until it restarts, an edit under one of its former ids is a conflict
     lap = launch("lap")
     both_show(desk, lap, "-1,219.99", "19.99", "1,200.00")

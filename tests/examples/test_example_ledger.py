@@ -78,7 +78,7 @@ def reported(subscribe, condition):
 
 def drive(script, folder):
     pytest.importorskip("PySide6.QtWidgets", exc_type=ImportError)  # it needs system libraries
-    path = os.pathsep.join(map(str, (EXAMPLES.parent, EXAMPLES)))
+    path = os.pathsep.join(map(str, (EXAMPLES.parent, EXAMPLES, HERE.parent)))
     environment = os.environ | {"QT_QPA_PLATFORM": "offscreen", "PYTHONPATH": path}
     command = [sys.executable, str(HERE / script), str(folder)]
     result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=300)
@@ -103,7 +103,8 @@ def test_a_device_on_version_1_gets_the_newer_changes_once_it_is_upgraded(exampl
         sql.executescript(VERSION_1)
         sql.executescript(RENT_IN_VERSION_1)
     lap.wait_synced("desk")
-    reported(new.on_lines, lambda lines: lines == [example.Line("may", DAY, "May", "Bank", "Rent", 500, False)])
+    expected = [example.Line("may", DAY, "May", "Bank", "Rent", 500, False)]
+    reported(lambda show: new.db.on_live(show, example.LINES, row=example.Line), expected.__eq__)
     new.set_cleared("may", True)
     new.add_transfer(DAY, "Refund", "Rent", "Bank", 20)
     assert (

@@ -1,0 +1,102 @@
+"""Keep slow calls off the window's thread, and bring results and callbacks back to it."""
+
+import sys
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import cache, partial
+from typing import Any
+
+from PySide6.QtCore import QCoreApplication, QObject, Qt, Signal, Slot
+from PySide6.QtWidgets import QMessageBox, QWidget
+from shiboken6 import isValid
+
+from meshnode import MeshError, Subscription, UsageError
+
+
+class _Inbox(QObject):
+    """Runs calls on the application's thread. It is never deleted, so any thread may emit its signal at any time."""
+
+    posted = Signal(object)
+
+    def __init__(self, application: QCoreApplication) -> None:
+        super().__init__()
+        self.moveToThread(application.thread())
+        self.posted.connect(self._run, Qt.ConnectionType.QueuedConnection)
+
+    @Slot(object)
+    def _run(self, call: Callable[[], object]) -> None:
+        call()
+
+
+@cache
+def _inbox() -> _Inbox:
+    if (application := QCoreApplication.instance()) is None:
+        raise UsageError("create the QApplication before using meshnode.qt")
+    return _Inbox(application)
+
+
+def deliver(call: Callable[[], object]) -> None:
+    """Run a call on the window's thread. Pass this to `BlockingNode.open`, so that your own callbacks run there."""
+    if isValid(inbox := _inbox()):  # Qt deletes everything when the program exits
+        inbox.posted.emit(call)
+
+
+def on_window[T](owner: QObject, callback: Callable[[T], object]) -> Callable[[T], None]:
+    """Return a callback for any thread, which runs on the window's unless `owner` has been deleted by then."""
+    _inbox()
+    return lambda value: deliver(lambda: isValid(owner) and callback(value))
+
+
+def keep_while(owner: QObject, subscription: Subscription[Any]) -> None:
+    owner.destroyed.connect(lambda: subscription.cancel())
+
+
+class Worker(QObject):
+    """Runs calls in order on one thread, so that saves and undos keep theirs. The program exits only after the last."""
+
+    def __init__(self, window: QWidget) -> None:
+        super().__init__(window)
+        self._window = window
+        self._thread = thread = ThreadPoolExecutor(1, thread_name_prefix="meshnode-qt")
+        self.destroyed.connect(lambda: thread.shutdown(wait=False))
+
+    def start[T](
+        self,
+        work: Callable[[], T],
+        done: Callable[[T], object] | None = None,
+        failed: Callable[[str], object] | None = None,
+    ) -> None:
+        """Run `work`, and then pass its result to `done` on the window's thread.
+
+        If it raises, `failed` gets a text for the user. Without `failed`, a message box shows that, and an exception
+        that is no MeshError also goes to `sys.excepthook`.
+        """
+        report = on_window(self, partial(self._report, done, failed))
+        self._thread.submit(work).add_done_callback(report)
+
+    def wait(self) -> None:
+        """Block until the calls so far have returned, as before closing the node."""
+        self._thread.submit(lambda: None).result()
+
+    def _report[T](
+        self, done: Callable[[T], object] | None, failed: Callable[[str], object] | None, future: Future[T]
+    ) -> None:
+        if (error := future.exception()) is None:
+            if done is not None:
+                done(future.result())
+        elif failed is not None:
+            failed(_user_text(error))
+        else:
+            self._show_error(error)
+
+    def _show_error(self, error: BaseException) -> None:
+        if not isinstance(error, MeshError):
+            sys.excepthook(type(error), error, error.__traceback__)
+        box = QMessageBox(QMessageBox.Icon.Warning, self._window.windowTitle(), _user_text(error), parent=self._window)
+        box.setTextFormat(Qt.TextFormat.PlainText)
+        box.setAttribute(Qt.WidgetAttribute.WA_DeleteOnClose)
+        box.open()
+
+
+def _user_text(error: BaseException) -> str:
+    return error.text if isinstance(error, MeshError) else str(error) or type(error).__name__
