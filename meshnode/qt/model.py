@@ -1,7 +1,6 @@
 """An item model that follows a query."""
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
-from itertools import groupby
 from typing import Any, Final, override
 
 from PySide6.QtCore import QAbstractTableModel, QModelIndex, QObject, QPersistentModelIndex, Qt
@@ -36,7 +35,8 @@ class QueryModel(QAbstractTableModel):
         super().__init__(parent)
         self._source, self._key, self._row_type = source, key, row
         self._headings, self._columns = list(columns), list(columns.values())
-        self._rows: list[Any] = []
+        self._keys: list[Hashable] = []  # in the order shown
+        self._rows: dict[Hashable, Any] = {}
         self._query: QObject | None = None  # owns the subscription to the current query
         if isinstance(source, BlockingDatabase):
             keep_while(self, source.on_moved_ids(on_window(self, self._forget_moved)))
@@ -51,15 +51,15 @@ class QueryModel(QAbstractTableModel):
 
     def row(self, index: _Index) -> Any:
         """Return the row at an index, or None if that is invalid."""
-        return self._rows[index.row()] if index.isValid() else None
+        return self._rows[self._keys[index.row()]] if index.isValid() else None
 
     def index_of(self, key: Hashable) -> QModelIndex:
         """Return the index of the row with this key, which is invalid if the result lacks it."""
-        return self.index(self._places().get(key, -1), 0)
+        return self.index(self._keys.index(key), 0) if key in self._keys else QModelIndex()
 
     @override
     def rowCount(self, parent: _Index = _ROOT) -> int:
-        return 0 if parent.isValid() else len(self._rows)
+        return 0 if parent.isValid() else len(self._keys)
 
     @override
     def columnCount(self, parent: _Index = _ROOT) -> int:
@@ -80,49 +80,48 @@ class QueryModel(QAbstractTableModel):
         value = column(row) if callable(column) else _field(row, column)
         return "" if value is None else str(value)
 
-    def _places(self) -> dict[Hashable, int]:
-        return {_field(row, self._key): at for at, row in enumerate(self._rows)}
-
     def _show(self, rows: list[Any]) -> None:
         """Turn the rows into these, in the steps that views and their selections follow."""
-        by_key = {_field(row, self._key): row for row in rows}
-        if len(by_key) < len(rows):
+        new, old = {_field(row, self._key): row for row in rows}, self._rows
+        if len(new) < len(rows):
             raise UsageError(f"several rows of the query have one {self._key!r}: pass a unique column as `key`")
-        known, before = self._places(), self._rows.copy()
-        self._remove([at for key, at in known.items() if key not in by_key])
-        self._append([row for key, row in by_key.items() if key not in known])
-        self._reorder({key: at for at, key in enumerate(by_key)}, rows)
-        for at, (key, row) in enumerate(by_key.items()):
-            if key in known and row != before[known[key]]:
-                self.dataChanged.emit(self.index(at, 0), self.index(at, len(self._columns) - 1))
+        self._remove([at for at, key in enumerate(self._keys) if key not in new])
+        self._rows = old | new
+        self._append([key for key in new if key not in old])
+        self._reorder(list(new))
+        self._rows = new
+        if changed := [at for at, (key, row) in enumerate(new.items()) if old.get(key, row) != row]:
+            self.dataChanged.emit(self.index(changed[0], 0), self.index(changed[-1], len(self._columns) - 1))
 
     def _remove(self, places: list[int]) -> None:
-        runs = [[at for _, at in run] for _, run in groupby(enumerate(places), lambda pair: pair[1] - pair[0])]
-        for run in reversed(runs):
-            self.beginRemoveRows(_ROOT, run[0], run[-1])
-            del self._rows[run[0] : run[-1] + 1]
-            self.endRemoveRows()
+        """Remove rows as one block, because a selection takes long to follow many."""
+        if not places:
+            return
+        first, gone = places[0], {self._keys[at] for at in places}
+        self._reorder(self._keys[:first] + sorted(self._keys[first:], key=lambda key: key not in gone))
+        self.beginRemoveRows(_ROOT, first, first + len(gone) - 1)
+        del self._keys[first : first + len(gone)]
+        self.endRemoveRows()
 
-    def _append(self, rows: list[Any]) -> None:
-        if rows:
-            self.beginInsertRows(_ROOT, len(self._rows), len(self._rows) + len(rows) - 1)
-            self._rows += rows
+    def _append(self, keys: list[Hashable]) -> None:
+        if keys:
+            self.beginInsertRows(_ROOT, len(self._keys), len(self._keys) + len(keys) - 1)
+            self._keys += keys
             self.endInsertRows()
 
-    def _reorder(self, places: dict[Hashable, int], rows: list[Any]) -> None:
-        new_places = [places[_field(row, self._key)] for row in self._rows]
-        if new_places == sorted(new_places):
-            self._rows = list(rows)
+    def _reorder(self, keys: list[Hashable]) -> None:
+        if keys == self._keys:
             return
         self.layoutAboutToBeChanged.emit()
-        held = self.persistentIndexList()
-        self._rows = list(rows)
-        self.changePersistentIndexList(held, [self.index(new_places[each.row()], each.column()) for each in held])
+        held, places = self.persistentIndexList(), {key: at for at, key in enumerate(keys)}
+        moved = [self.createIndex(places[self._keys[each.row()]], each.column()) for each in held]
+        self._keys = keys
+        self.changePersistentIndexList(held, moved)
         self.layoutChanged.emit()
 
     def _forget_moved(self, moved: dict[str, dict[Any, Any]]) -> None:
         """Clear the selection if a selected key may now be another row's. The new rows may have come already."""
-        held = {_field(self.row(each), self._key) for each in self.persistentIndexList() if each.isValid()}
+        held = {self._keys[each.row()] for each in self.persistentIndexList() if each.isValid()}
         if any(not held.isdisjoint(ids) for ids in moved.values()):
             self.beginResetModel()
             self.endResetModel()

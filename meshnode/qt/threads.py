@@ -20,6 +20,7 @@ class _Inbox(QObject):
 
     def __init__(self, application: QCoreApplication) -> None:
         super().__init__()
+        self.application = application
         self.moveToThread(application.thread())
         self.posted.connect(self._run, Qt.ConnectionType.QueuedConnection)
 
@@ -58,7 +59,9 @@ class Worker(QObject):
         super().__init__(window)
         self._window = window
         self._thread = thread = ThreadPoolExecutor(1, thread_name_prefix="meshnode-qt")
+        self._unreported: dict[Future[Any], bool] = {}  # with whether a message box would show its error
         self.destroyed.connect(lambda: thread.shutdown(wait=False))
+        _inbox().application.aboutToQuit.connect(self._report_last_errors)
 
     def start[T](
         self,
@@ -71,8 +74,9 @@ class Worker(QObject):
         If it raises, `failed` gets a text for the user. Without `failed`, a message box shows that, and an exception
         that is no MeshError also goes to `sys.excepthook`.
         """
-        report = on_window(self, partial(self._report, done, failed))
-        self._thread.submit(work).add_done_callback(report)
+        future = self._thread.submit(work)
+        self._unreported[future] = failed is None
+        future.add_done_callback(on_window(self, partial(self._report, done, failed)))
 
     def wait(self) -> None:
         """Block until the calls so far have returned, as before closing the node."""
@@ -81,21 +85,31 @@ class Worker(QObject):
     def _report[T](
         self, done: Callable[[T], object] | None, failed: Callable[[str], object] | None, future: Future[T]
     ) -> None:
+        if future not in self._unreported:
+            return
+        del self._unreported[future]
         if (error := future.exception()) is None:
             if done is not None:
                 done(future.result())
         elif failed is not None:
             failed(_user_text(error))
         else:
-            self._show_error(error)
+            self._error_box(error).open()
 
-    def _show_error(self, error: BaseException) -> None:
+    def _report_last_errors(self) -> None:
+        """Wait for the calls that are left when the application quits, so that no save fails unseen."""
+        futures = [each for each, needs_box in self._unreported.items() if needs_box]
+        self._unreported.clear()
+        for error in filter(None, (each.exception() for each in futures)):
+            self._error_box(error).exec()
+
+    def _error_box(self, error: BaseException) -> QMessageBox:
         if not isinstance(error, MeshError):
             sys.excepthook(type(error), error, error.__traceback__)
         box = QMessageBox(QMessageBox.Icon.Warning, self._window.windowTitle(), _user_text(error), parent=self._window)
         box.setTextFormat(Qt.TextFormat.PlainText)
         box.setAttribute(Qt.WidgetAttribute.WA_DeleteOnClose)
-        box.open()
+        return box
 
 
 def _user_text(error: BaseException) -> str:

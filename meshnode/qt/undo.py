@@ -6,7 +6,7 @@ from typing import NamedTuple
 from PySide6.QtCore import QObject, Signal
 from PySide6.QtGui import QAction, QKeySequence
 
-from meshnode import BlockingDatabase, RevertReport
+from meshnode import BlockingDatabase, NotFoundError, RevertReport
 from meshnode.qt.threads import Worker, keep_while, on_window
 from meshnode.qt.widgets import without_shortcut
 
@@ -35,7 +35,7 @@ class UndoActions(QObject):
 
     def _action(self, text: str, keys: QKeySequence.StandardKey, work: Callable[[], RevertReport]) -> QAction:
         def revert() -> None:
-            self._worker.start(work, self.reverted.emit)
+            self._worker.start(lambda: _checked(work()), self.reverted.emit)
             self._refresh()
 
         action = QAction(text, self)
@@ -56,3 +56,9 @@ class UndoActions(QObject):
             action.setEnabled(step.exists)
             action.setText(f"{verb} {without_shortcut(step.name)}".rstrip())
             action.setToolTip(verb.lstrip("&"))  # by default it is the text, and may be read as HTML
+
+
+def _checked(report: RevertReport) -> RevertReport:
+    if not report.changed:  # the user would think that the action is broken
+        raise NotFoundError("the step is reverted already", text="Another device has already changed this back.")
+    return report

@@ -4,13 +4,14 @@ It is a separate program because a process can create only one QApplication, and
 """
 
 import sys
+import threading
 from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
-from PySide6.QtCore import Qt
+from PySide6.QtCore import Qt, QTimer
 from PySide6.QtTest import QAbstractItemModelTester, QTest
-from PySide6.QtWidgets import QLabel, QMessageBox, QPlainTextEdit
+from PySide6.QtWidgets import QApplication, QLabel, QListView, QMessageBox, QPlainTextEdit
 from support.manual import blocks
 from support.qt import action, labels, pair, press, shown, start_qt, until, use_dark_colors
 
@@ -28,10 +29,11 @@ def launch(name):
         BlockingNode, "open", partial(BlockingNode.open, name=name, listen="127.0.0.1", mdns_enabled=False)
     ):
         window = PAGE["open_window"](FOLDER / name)
+    window.unsynced = None
     window.resize(640, 300)
     window.show()
     QAbstractItemModelTester(window.model, QAbstractItemModelTester.FailureReportingMode.Fatal, window)
-    PAGE["count_unsynced"](window)
+    PAGE["mark_unsynced"](window)
     return window
 
 
@@ -74,10 +76,10 @@ def both_show(desk, lap, *expected):
 def write_and_pair(desk, lap):
     add_note(desk, "Buy milk")
     add_note(lap, MARKUP)
-    until(lambda: desk.windowTitle() == "Notes (1 only here)")
+    until(lambda: desk.unsynced == {desk.note["id"]})
     pair(desk, lap, look=partial(screenshot, name="devices"))
     both_show(desk, lap, "Buy milk", MARKUP)
-    until(lambda: desk.windowTitle() == lap.windowTitle() == "Notes")
+    until(lambda: desk.unsynced == lap.unsynced == set())
 
 
 def undo_autosaves(desk, lap):
@@ -101,6 +103,20 @@ def keep_the_selection(desk, lap):
     assert [each.data() for each in lap.list.selectedIndexes()] == ["Buy milk"]
     desk.write("DELETE FROM notes WHERE body = 'Zip'")
     both_show(desk, lap, "Buy milk", "Call", MARKUP)
+
+
+def filter_many_selected_rows(window):
+    """Removing each row by itself takes minutes."""
+    numbers = "WITH RECURSIVE n(id) AS (SELECT 1 UNION ALL SELECT id + 1 FROM n WHERE id < 6000) SELECT id FROM n"
+    model, view, removals = qt.QueryModel(window.db, numbers, columns={"No.": "id"}, parent=window), QListView(), []
+    view.setModel(model)
+    view.setSelectionMode(QListView.SelectionMode.ExtendedSelection)
+    model.rowsRemoved.connect(lambda *block: removals.append(block))
+    until(model.rowCount)
+    view.selectAll()
+    model.set_query(f"{numbers} WHERE id % ? ORDER BY id DESC", [2])
+    until(lambda: model.index_of(5999).row() == 0)
+    assert (len(removals), len(view.selectedIndexes()), model.index_of(2).isValid()) == (1, 3000, False)
 
 
 def attach_a_file(desk, lap):
@@ -148,15 +164,37 @@ def show_an_error(window):
     box.close()
 
 
+def quit_while_a_save_fails(desk, lap):
+    def close_windows():
+        lap.worker.start(is_quitting.wait)
+        lap.worker.start(lambda: lap.db.save("nothing", {"id": 1}, base={"id": 1}))
+        lap.close()
+        desk.close()
+
+    def dismiss():
+        if isinstance(box := QApplication.activeModalWidget(), QMessageBox):
+            errors.append(box.text())
+            box.accept()
+
+    is_quitting, errors, timer = threading.Event(), [], QTimer(interval=10)
+    application.lastWindowClosed.connect(is_quitting.set)
+    timer.timeout.connect(dismiss)
+    timer.start()
+    QTimer.singleShot(0, close_windows)
+    application.exec()
+    assert len(errors) == 1
+
+
 def main():
     desk, lap = launch("desk"), launch("lap")
     for step in write_and_pair, undo_autosaves, keep_the_selection, attach_a_file, resolve_a_conflict_by_keyboard:
         step(desk, lap)
+    filter_many_selected_rows(desk)
     show_an_error(desk)
     select(desk, "Call")
     QTest.keyClick(desk.editor, Qt.Key.Key_End)
     QTest.keyClicks(desk.editor, " Ada")  # the test reads it after this program has exited
-    desk.close()
+    quit_while_a_save_fails(desk, lap)
 
 
 if __name__ == "__main__":

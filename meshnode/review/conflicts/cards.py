@@ -430,6 +430,7 @@ class Card:
         lead, workspace, noun = self._lead, self._scope.workspace, self._noun
         hidden, shown = sorted(candidates(self._causes, self._group), key=lambda each: each.shown)
         loser, winner, children = f"{hidden.owner} {noun}", f"{shown.owner} {noun}", self._hidden_children()
+        recoverable = _RECOVERABLE if self._causes.labels.shows_keys else "Nothing is deleted."
         # If a profile renumbers such rows, preferring the hidden one does that, so it cannot be shown alone.
         by_rule = None if workspace is None else file_resolution.renumbered(workspace, lead.row)
         cells = by_rule or (None if workspace is None else file_resolution.free_values(workspace, lead.row))
@@ -444,12 +445,12 @@ class Card:
             yield Option("both", "Keep both", effect, [Pick(lead, hidden.side if by_rule else cells)])
         # This keeps the present state, so it is pointless once the conflict is closed.
         if self._is_open():
-            effect = f"Leaves {loser}{children} hidden on every device. {_RECOVERABLE}"
+            effect = f"Leaves {loser}{children} hidden on every device. {recoverable}"
             yield _version_option(shown, f"Show only {winner}", effect, self._group.entries[1:])
         if not by_rule:
             below = self._causes.phrases(shown_descendants(workspace, [lead.rival])) if workspace else ""
             effect = f"Shows {loser}{children} on every device, and hides {winner}{below and f' with {below}'}."
-            yield _version_option(hidden, f"Show only {loser}", f"{effect} {_RECOVERABLE}")
+            yield _version_option(hidden, f"Show only {loser}", f"{effect} {recoverable}")
         if workspace is not None and (column := _editable_column(lead)):
             effect = f"Gives {loser} the {self._label(column)} that you enter, and shows both on every device."
             start = {**lead.detail.first.value, **(cells or {})}.get(column)
