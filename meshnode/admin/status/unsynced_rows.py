@@ -1,10 +1,11 @@
 """Find the rows of a table whose current version no other device is known to have."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import batched
 from typing import Final
 
 from meshnode.api.views.common import Values, parse_table
-from meshnode.app_files.adoption.rows import BaseRow, base_of, base_pages, unsigned_rows
+from meshnode.app_files.adoption.rows import BaseRow, bases_without_large_values, unsigned_rows
 from meshnode.app_files.sqlite import limits
 from meshnode.mesh.blobs import outgoing
 from meshnode.mesh.replication.peer_status import MeshSnapshot
@@ -15,7 +16,6 @@ from meshnode.store.log import clock_ranges, event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry
 from meshnode.store.tables import adopted_files, queries, row_states
-from meshnode.store.tables.pending_rows import RowId
 
 _PAGE: Final = 1000
 
@@ -30,7 +30,7 @@ def unsynced_keys(mesh: MeshSnapshot, table: str) -> list[Values]:
     else:
         keys = {key for key, state, _ in row_states.scan(tx, table_no, b"") if state.exists}
     keys.update(_only_in_file(tx, table_no))
-    bases = ((key, base_of(tx, RowId(table_no, key))) for key in sorted(keys))
+    bases = _with_bases(tx, table_no, sorted(keys))
     return [_shown_key(key, base) for key, base in bases if base is None or not base.hidden]
 
 
@@ -56,8 +56,14 @@ def _only_in_file(tx: Tx, table_no: int) -> Iterator[bytes]:
     """Yield the rows of an adopted table with a change that is not signed yet, or a value that cannot be."""
     yield from (key for key, _ in unsigned_rows(tx, table_no))
     if any(each.table_no == table_no for file in adopted_files.read_all(tx) for each in file.state.unsynced):
-        for page in base_pages(tx, table_no, _PAGE):
-            yield from (key for key, base in page if any(map(limits.value_problem, base.kept.values())))
+        bases = _with_bases(tx, table_no, (key for key, _, _ in row_states.scan(tx, table_no, b"")))
+        yield from (key for key, base in bases if base and any(map(limits.value_problem, base.kept.values())))
+
+
+def _with_bases(tx: Tx, table_no: int, keys: Iterable[bytes]) -> Iterator[tuple[bytes, BaseRow | None]]:
+    for page in batched(keys, _PAGE, strict=False):
+        bases = bases_without_large_values(tx, table_no, page)
+        yield from ((key, bases.get(key)) for key in page)
 
 
 def _shown_key(key: bytes, base: BaseRow | None) -> Values:

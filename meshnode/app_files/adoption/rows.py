@@ -2,8 +2,8 @@
 
 from meshnode.app_files.adoption.state.base_rows import BaseRow, Hidden, Role, linked, unsigned_rows
 from meshnode.app_files.adoption.state.base_rows import get as base_of
+from meshnode.app_files.adoption.state.base_rows import load_deferred as bases_without_large_values
 from meshnode.app_files.adoption.state.base_rows import page as base_page
-from meshnode.app_files.adoption.state.base_rows import pages as base_pages
 from meshnode.app_files.adoption.state.base_rows import read as read_base
 from meshnode.app_files.adoption.state.bindings import Binding, BoundTable, read_binding, read_bindings
 from meshnode.app_files.adoption.state.store_rows import StoreRow
@@ -20,7 +20,7 @@ __all__ = [
     "Workspace",
     "base_of",
     "base_page",
-    "base_pages",
+    "bases_without_large_values",
     "linked",
     "mesh_schema",
     "read_base",
