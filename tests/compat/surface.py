@@ -121,7 +121,7 @@ def control_api():
 def log_and_notice_names():
     """Search every module, because the names are public but the modules that list them are not."""
     for found in pkgutil.walk_packages(meshnode.__path__, "meshnode."):
-        if "._" not in found.name:
+        if "._" not in found.name and not found.name.startswith("meshnode.qt"):  # that one needs an extra
             module = importlib.import_module(found.name)
             yield "log events", map(str, getattr(module, "LogEvent", ()))
             yield "notice kinds", getattr(module, "NOTICE_KINDS", ())

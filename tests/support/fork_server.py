@@ -46,14 +46,18 @@ def preload() -> None:
     """Import every module that a command may need."""
     import meshnode
 
-    for found in pkgutil.walk_packages(meshnode.__path__, "meshnode."):
-        # iroh is an extra, and its library is not meant to be loaded before a fork.
-        if not found.name.endswith("__main__") and not any(
-            part in found.name for part in ("._pyinstaller", ".net.iroh.")
-        ):
-            importlib.import_module(found.name)
+    import_below(meshnode)
     for name in LAZY:
         importlib.import_module(name)
+
+
+def import_below(package) -> None:
+    for found in pkgutil.iter_modules(package.__path__, f"{package.__name__}."):
+        # iroh and Qt are extras, and their libraries are not meant to be loaded before a fork.
+        if not (found.name.endswith(("__main__", "._pyinstaller", ".qt")) or ".net.iroh." in found.name):
+            module = importlib.import_module(found.name)
+            if found.ispkg:
+                import_below(module)
 
 
 class Server:
