@@ -24,7 +24,7 @@ def unsynced_keys(mesh: MeshSnapshot, table: str) -> list[Values]:
     """Return the rows' keys, as the application sees them. Raises NotFoundError for an unknown table."""
     tx, found = mesh.tx, queries.Table(mesh.tx, *parse_table(table))
     table_no = found.destination.no
-    if recipients := list(_recipients(mesh, found.entry)):
+    if recipients := _recipients(mesh, found.entry):
         keys = set.intersection(*(_lacking(mesh, each, found.entry) for each in recipients))
         keys = {key for key, (state, _) in row_states.load(tx, table_no, sorted(keys)).items() if state.exists}
     else:
@@ -34,10 +34,10 @@ def unsynced_keys(mesh: MeshSnapshot, table: str) -> list[Values]:
     return [_shown_key(key, base) for key, base in bases if base is None or not base.hidden]
 
 
-def _recipients(mesh: MeshSnapshot, table: TableEntry) -> Iterator[bytes]:
-    if mesh.policy.days(table.table_class):
-        active = (each.site for each in mesh.others() if each.cutoff is None)
-        yield from (site for site in active if mesh.offered_to(site).scope.contains(table.schema, table.name))
+def _recipients(mesh: MeshSnapshot, table: TableEntry) -> list[bytes]:
+    """Return the members to which this device sends the table."""
+    members = mesh.active_others() if mesh.policy.days(table.table_class) else []
+    return [site for site in members if mesh.offered_to(site).scope.contains(table.schema, table.name)]
 
 
 def _lacking(mesh: MeshSnapshot, member: bytes, table: TableEntry) -> set[bytes]:

@@ -117,8 +117,7 @@ def first_unconfirmed(mesh: MeshSnapshot, table: TableEntry) -> Hlc | None:
 
 def _recipients(mesh: MeshSnapshot, table: TableEntry) -> list[bytes]:
     """Return the other active members, or none if this node's policy does not send the table."""
-    days_sent = mesh.policy.days(table.table_class)
-    return [each.site for each in mesh.others() if days_sent and each.cutoff is None]
+    return mesh.active_others() if mesh.policy.days(table.table_class) else []
 
 
 def _first_unconfirmed_by_author(
