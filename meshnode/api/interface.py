@@ -148,9 +148,10 @@ class Operations:
 
     @operation("status", raises=(NotFoundError,))
     async def unsynced(self, table: str) -> list[Values]:
-        """Return the keys of a table's rows that no other device is known to have as they are, with attachments.
+        """Return the keys of a table's rows whose current version no other device is known to have.
 
-        A device that is alone lists every row. Deleted rows are not listed.
+        A row stays listed until its attachments have arrived too. A device that is alone lists every row. Deleted rows
+        are not listed.
         """
 
     @operation("status", raises=(NotFoundError,), endless=True)

@@ -14,7 +14,7 @@ from meshnode import MeshError, Subscription, UsageError
 
 
 class _Inbox(QObject):
-    """Runs calls on the application's thread. It is never deleted, so any thread may emit its signal at any time."""
+    """Runs calls on the application's thread. It outlives every window, so any thread may emit its signal."""
 
     posted = Signal(object)
 
@@ -53,7 +53,7 @@ def keep_while(owner: QObject, subscription: Subscription[Any]) -> None:
 
 
 class Worker(QObject):
-    """Runs calls in order on one thread, so that saves and undos keep theirs. The program exits only after the last."""
+    """Runs calls one after another on its own thread. The program exits only after the last has returned."""
 
     def __init__(self, window: QWidget) -> None:
         super().__init__(window)

@@ -7,7 +7,7 @@ from meshnode.app_files.adoption.declarations.sections import with_sections
 from meshnode.app_files.adoption.migrations import blocks, local_copies, local_renames
 from meshnode.app_files.adoption.migrations.local_copies import Flow
 from meshnode.app_files.adoption.rounds.follower import Follower
-from meshnode.app_files.adoption.rounds.undo_stack import Barrier, Group, UndoStep
+from meshnode.app_files.adoption.rounds.undo_stack import Barrier, UndoGroup, UndoStep
 from meshnode.app_files.adoption.state import empty_file
 from meshnode.app_files.adoption.state.bindings import has_events, mesh_name
 from meshnode.app_files.adoption.state.session import Session
@@ -16,8 +16,8 @@ __all__ = [
     "Barrier",
     "Flow",
     "Follower",
-    "Group",
     "Session",
+    "UndoGroup",
     "UndoStep",
     "arguments",
     "blocks",

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from meshnode.api.views.history import RevertReport
-from meshnode.app_files.adoption.embedding import Barrier, Follower, Group, UndoStep
+from meshnode.app_files.adoption.embedding import Barrier, Follower, UndoGroup, UndoStep
 from meshnode.app_files.sqlite.app_file import NoteId
 from meshnode.errors import BusyError, ErrorText, NotFoundError, UsageError
 from meshnode.node.database.own_file import OwnFile
@@ -13,7 +13,7 @@ from meshnode.store.tables.adopted_files import Wait
 
 
 def next_step(file: OwnFile, *, redo: bool) -> UndoStep | None:
-    """Return the step to try, counting a commit that the node has yet to sign. That ends all redoing."""
+    """Return the step to try, counting a commit that is not signed yet. Such a commit leaves nothing to redo."""
     follower = file.follower
     if follower is None or file._ended() or file.shared.block or follower.last_step.wait is Wait.MIGRATION:
         return None
@@ -34,7 +34,7 @@ def next_name(file: OwnFile, *, redo: bool) -> str:
 def begin_step(file: OwnFile, name: str, *, is_block: bool = False) -> None:
     if not isinstance(name, str):
         raise UsageError(f"the name of an undo step must be a string, not {type(name).__name__}")
-    file.undo_group = Group(name, is_block)
+    file.undo_group = UndoGroup(name, is_block)
 
 
 @contextmanager
@@ -50,9 +50,9 @@ def step_block(file: OwnFile, name: str) -> Iterator[None]:
         file.undo_group = _renewed(outer)
 
 
-def _renewed(group: Group | None) -> Group | None:
+def _renewed(group: UndoGroup | None) -> UndoGroup | None:
     """Return a group that goes on after an interruption, without joining the step from before it."""
-    return group and Group(group.name, group.is_block)
+    return group and UndoGroup(group.name, group.is_block)
 
 
 async def revert_step(file: OwnFile, services: Services, *, redo: bool) -> RevertReport:

@@ -28,7 +28,7 @@ class Barrier(StrEnum):
 
 
 @dataclass(frozen=True, eq=False)
-class Group:
+class UndoGroup:
     """One action of the user. Two with the same name are still separate."""
 
     name: str
@@ -38,14 +38,14 @@ class Group:
 class UndoStep(NamedTuple):
     spans: tuple[Span, ...]  # of the events to revert, one for each commit
     can_redo: bool
-    group: Group | None
+    group: UndoGroup | None
 
 
 class _Commit(NamedTuple):
     after: int  # the number of the note before its first
     last: NoteId
     can_redo: bool
-    group: Group | None
+    group: UndoGroup | None
     barrier: Barrier | None = None  # one that it is, or that follows it
 
 
@@ -64,7 +64,7 @@ class UndoStack:
 
     # --- The application's connections
 
-    def announce(self, after: int, last: NoteId, group: Group | None, *, can_redo: bool) -> None:
+    def announce(self, after: int, last: NoteId, group: UndoGroup | None, *, can_redo: bool) -> None:
         """Note that one commit has left the notes in this range."""
         with self._lock:
             self._announced[last] = _Commit(after, last, can_redo, group)
