@@ -36,6 +36,16 @@ def rows_with_id(tx: Tx, table_no: int, column: str, row_id: int) -> list[tuple[
     return rows_with_key(tx, table_no, {column: row_id})
 
 
+def largest_id_ever(tx: Tx, table_no: int, column: str) -> int:
+    """Return the largest id that any row has had, even a deleted one, or 0 if none was positive."""
+    before_id = len(cbor.encode({column: 0})) - 1
+    prefix = cbor.encode({column: 0, token_column([column]): 0})[:before_id]
+    sql = "SELECT max(key) FROM meshnode_rows WHERE table_no = ? AND key > ? AND key < ?"
+    (found,) = tx.execute(sql, (table_no, prefix, prefix + b"\x20")).fetchone()  # these are positive, and sort by value
+    key: Any = cbor.decode_untrusted(found) if found else {column: 0}
+    return int(key[column])
+
+
 def rows_with_key(tx: Tx, table_no: int, key: Mapping[str, KeyValue]) -> list[tuple[int, RowState]]:
     """Return the token and state of every row that has had a plain key.
 

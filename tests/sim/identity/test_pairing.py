@@ -149,3 +149,22 @@ def test_a_row_that_is_chosen_after_a_write_under_a_stale_id_has_its_nulls():
         assert Cell(101, "note", None) in mesh.file(b).cells
 
     assert play(history).findings == []
+
+
+def test_a_moved_row_does_not_get_the_id_of_a_deleted_one():
+    async def history(mesh):
+        a, b = mesh.devices
+        line = "INSERT INTO lines (list, no, tag, title) VALUES ({}, 1, {}, '{}')"
+        await mesh.join(a)
+        await mesh.execute(a, LIST.format(1, 101, "Kept"), LIST.format(2, 102, "Gone"), line.format(2, 201, "Tea"))
+        await actions.sync(mesh, a)
+        await mesh.execute(a, "DELETE FROM lists WHERE id = 2")
+        await actions.sync(mesh, a)
+        mesh.create_file(b)
+        await mesh.execute(b, LIST.format(1, 103, "New"), line.format(1, 202, "Milk"))
+        async with mesh.pairing_later(b):
+            pass
+        await actions.sync(mesh, a)
+        assert [(row["list"], row["title"]) for row in mesh.rows(a)["lines"]] == [(3, "Milk")]
+
+    check(history, "dense_ids")

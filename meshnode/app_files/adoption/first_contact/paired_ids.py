@@ -70,8 +70,8 @@ class PairedIds:
             return  # the rows of other tables have synced with these ids, so a clash is left to a checkout
         referred = dangling.ids_in_mesh(workspace, self._table) if remaining else set()
         if any(each in referred or self._tokens_with_id(workspace, each) for each in remaining):
-            largest_in_mesh = max([self._table.largest_id(workspace.tx), *referred])
-            self.offset = self._offset(min(remaining), max(remaining), largest_in_mesh)
+            largest_used = token_keys.largest_id_ever(workspace.tx, self._table.no, self._table.key_names[0])
+            self.offset = self._offset(min(remaining), max(remaining), max([largest_used, *referred]))
 
     def _find_equal(self, workspace: Workspace, values: Values, note: Note | None) -> None:
         """Look for a row with this id that is equal, began equal, or is the root."""
