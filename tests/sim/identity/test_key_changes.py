@@ -258,3 +258,22 @@ def test_the_other_new_key_of_a_row_stays_listed_when_its_key_changes_again():
         assert {conflict.ours.value["name"], conflict.theirs.value["name"]} == {"office", "career"}
 
     assert play(history, schema=Schema(unique=("labels",))).findings == []
+
+
+def test_a_key_change_that_is_captured_after_another_has_arrived_is_a_conflict():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO labels (name, tag) VALUES ('work', 101)")
+        await a.stop()
+        with a.connect() as db:
+            db.execute("PRAGMA journal_mode = DELETE")
+        await a.start()
+        await mesh.execute(b, "UPDATE labels SET name = 'office'")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "UPDATE labels SET name = 'job'")
+        with a.connect() as db:
+            db.execute("BEGIN EXCLUSIVE")  # so that the node cannot read that write yet
+            await send_bundle(mesh, b, a)
+        await actions.sync(mesh, a)
+        assert [each.key for each in await a.node.conflicts()] == [{"name": "job"}]
+
+    assert play(history).findings == []

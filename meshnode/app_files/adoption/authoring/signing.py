@@ -221,9 +221,9 @@ def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, m
 def _list_delete_of_moved_row(
     workspace: Workspace, page: SigningPage, row: RowId, new_key: bytes, delete: Rank, at_ms: int
 ) -> None:
-    """Record a conflict if the file has given a row another key without having seen the store's delete of it."""
+    """Record a conflict if the file has given a row another key without having seen the store delete or move it."""
     table, moved = workspace.tables[row.table_no], RowId(row.table_no, new_key)
-    if key_changes.trace(workspace, table, row.key) is key_changes.Fate.DELETED and (base := page.base(moved)):
+    if key_changes.trace(workspace, table, row.key) != new_key and (base := page.base(moved)):
         ours = Version.local(workspace.context.site, at_ms, workspace.listed_row(table, base.mesh_row))
         theirs, parents = Version(delete, None), [reference_cells(workspace, table, base.file_row), {}]
         file_conflicts.keep_value(workspace.tx, moved, None, ours, theirs, workspace.now_ms, parent_cells=parents)
