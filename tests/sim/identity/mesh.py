@@ -157,12 +157,23 @@ class Mesh(Cluster):
         if intent.unseen or intent.meant:  # only this device lists a write under a stale id
             self.sole_listers.add(device)
         self.memory.gone.update(before.copies - after.copies)
-        if device.is_released:  # a changed row may be another that has its id, so sync may delete the former
-            changed = (row for table in NUMBERED for row in before.rows[table] if row not in after.rows[table])
-            self.log.record_possible_deletes(device.name, [row["tag"] for row in changed])
+        if device.is_released:
+            self._record_unwatched(device, before, after)
         self._record_in_plain_file(before, after)
         self.did(device, "writes", "; ".join(statements))
         self._see(device, after)
+
+    def _record_unwatched(self, device: Device, before: File, after: File) -> None:
+        """Record how a node reads a released file, whose rows pair by key.
+
+        A changed row may be another that has its id. A row with a new key is a delete and an insert.
+        """
+        changed = (row for table in NUMBERED for row in before.rows[table] if row not in after.rows[table])
+        moved = [at for at in after.by_place.keys() - before.by_place.keys() if after.tag_at(at) in before.copies]
+        self.log.record_possible_deletes(
+            device.name, [row["tag"] for row in (*changed, *map(after.by_place.get, moved))]
+        )
+        self.log.record_possible_writes(device.name, (cell for at in moved for cell in after.cells_at(at)))
 
     def _has_reused_id(self, before: File, after: File) -> bool:
         new = [at for at in after.by_place if at.table in NUMBERED and after.tag_at(at) != before.tag_at(at)]
@@ -191,9 +202,11 @@ class Mesh(Cluster):
             self.did(device, "chooses", f"{side.name} in the {describe(conflict)}")
         if conflict.column and len(chosen) > 1:  # only the file tells which parent a chosen id has meant, if any
             self.log.reject(chosen - self.file(device).cells.keys())
-        if any(checks.choice_is_shown(self.log, chosen, *await self._shown_and_hidden(device))):
+        # An edit lists no key, and follows its row to a new one.
+        listed_values = {each for each in chosen if conflict.kind != "write" or each.column not in conflict.key}
+        if any(checks.choice_is_shown(self.log, listed_values, *await self._shown_and_hidden(device))):
             await asyncio.sleep(LISTING_DELAY_S)
-        self.judge(device, checks.choice_is_shown, self.log, chosen, *await self._shown_and_hidden(device))
+        self.judge(device, checks.choice_is_shown, self.log, listed_values, *await self._shown_and_hidden(device))
 
     async def _shown_and_hidden(self, device: Device) -> tuple[File, set[Cell]]:
         listed, file = await self.conflicts(device), self.file(device)
