@@ -277,3 +277,20 @@ def test_a_key_change_that_is_captured_after_another_has_arrived_is_a_conflict()
         assert [each.key for each in await a.node.conflicts()] == [{"name": "job"}]
 
     assert play(history).findings == []
+
+
+def test_giving_a_child_the_other_parent_with_its_id_conflicts_with_the_renumbering():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO lists (id, tag) VALUES (1, 100)", "INSERT INTO items (tag) VALUES (301)")
+        await mesh.execute(b, "INSERT INTO lists (id, tag) VALUES (2, 101)")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "INSERT INTO lists (id, tag) VALUES (2, 102)", "UPDATE items SET list = 2")
+        await a.flush()
+        await send_bundle(mesh, a, b)
+        await b.flush()
+        assert mesh.rows(b)["items"][0]["list"] is None  # its parent is hidden
+        await send_bundle(mesh, b, a)
+        await a.flush()
+        await mesh.execute(b, "UPDATE items SET list = 2")
+
+    assert play(history, "counted_ids", schema=Schema(on_delete=("ON DELETE SET NULL", "", ""))).findings == []

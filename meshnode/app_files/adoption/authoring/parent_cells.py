@@ -82,6 +82,8 @@ def add_to_edit(
             known = change.base.values if unsigned.action is Action.UPDATE else stored.values
             payload.update(_parent_cells(change, reference, parent, row, known))
             payload.update(_contest_parent(change, unsigned, stored, reference, payload.get(reference.cell)))
+            if reference.cell in payload:  # only a write of the columns can conflict with another
+                payload.update({name: row[name] for name in reference.columns if name in unsigned.written})
         # A write of every cell outlives a concurrent delete as a whole row, which must still name its parents.
         known_cell = change.base.values.get(reference.cell)
         if unsigned.may_be_other_row and known_cell and known_cell == stored.values.get(reference.cell):
