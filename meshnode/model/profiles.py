@@ -79,6 +79,7 @@ class TableProfile(_Section, frozen=True):
     unique: tuple[UniqueRule, ...] = ()
     merge: dict[str, MergeRule] = {}
     together: tuple[tuple[str, ...], ...] = ()  # groups of columns that form one value
+    part_of: str = ""  # the reference to a parent whose rows in this table form one value
     defaults: dict[str, str | int | float] = {}  # what the application inserts, and a user may change later
     stock_rows: dict[str, tuple[str | int, ...]] = {}  # from a column to the values that it has in a new file
     local_columns: tuple[str, ...] = ()

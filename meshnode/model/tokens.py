@@ -5,11 +5,13 @@ therefore has a token, chosen when the row is created. Users see neither the tok
 """
 
 from collections.abc import Container, Iterable, Mapping, Sequence
-from typing import Final
+from typing import Final, TypeGuard
+from zlib import crc32
 
 _TOKEN: Final = ":meshnode-token"  # noqa: S105  # a name, not a secret
 _PARENT: Final = ":meshnode-parent"
 _LOST: Final = ":meshnode-lost"
+PART_LIST: Final = ":parts-"  # the start of a name
 _INTERNAL: Final = (_TOKEN, _PARENT, _LOST)
 
 
@@ -28,6 +30,20 @@ def token_column(key: Iterable[str]) -> str:
 def parent_name(columns: Sequence[str]) -> str:
     """Return the name of the cell that says which row a foreign key refers to."""
     return ",".join(columns) + _PARENT
+
+
+def part_list_name(table: str) -> str:
+    """Return the name of the cell in which a row lists its parts in a table (protocol §5.12)."""
+    return parent_name([f"{PART_LIST}{crc32(table.encode()):08x}"])
+
+
+def is_part_list(column: str | None) -> TypeGuard[str]:
+    return column is not None and column.startswith(PART_LIST) and column.endswith(_PARENT)
+
+
+def can_conflict(column: str) -> bool:
+    """Return whether concurrent writes to a cell conflict. One that names a parent goes with its foreign key."""
+    return not column.endswith(_INTERNAL) or is_part_list(column)
 
 
 def is_reference_of(cell: str, columns: Container[str]) -> bool:
@@ -76,3 +92,7 @@ def is_internal(column: str) -> bool:
 
 def without_internal[V](values: Mapping[str, V]) -> dict[str, V]:
     return {name: value for name, value in values.items() if not name.endswith(_INTERNAL)}
+
+
+def contestable[V](values: Mapping[str, V]) -> dict[str, V]:
+    return {name: value for name, value in values.items() if can_conflict(name)}

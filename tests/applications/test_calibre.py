@@ -114,6 +114,15 @@ async def test_custom_columns_are_created_and_removed_on_both_devices(devices):
     assert (await a.do())["books"] == (await b.do())["books"] == expected
 
     async with apart(a, b):
+        await a.do("edit('Sanditon', course='Summer')")
+        await b.do("edit('Sanditon', course='Autumn')")
+    assert (await a.do())["books"]["Sanditon"]["course"] == "Autumn"
+    (receipt,) = await b.node.settle_conflicts([each.id for each in await b.node.conflicts()], prefer="a")
+    assert receipt.settled, receipt
+    await assert_settled(a, b)
+    assert (await b.do())["books"]["Sanditon"]["course"] == "Summer"
+
+    async with apart(a, b):
         await a.do("library.delete_custom_column('course')")
         await a.do("edit('Emma', length=450)")  # this start drops the column's tables
     del expected["Sanditon"]["course"]

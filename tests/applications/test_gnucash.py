@@ -70,3 +70,26 @@ async def test_link_that_another_device_saves_over_is_kept_as_a_conflict(devices
     await a.node.resolve_conflict(conflict.id, prefer="a")
     await assert_settled(a, b)
     assert (await agreed(a, b))["payments"] == {"Rent": ["12", "signed.pdf"]}
+
+
+async def test_a_transaction_that_both_devices_split_stays_balanced(devices):
+    a, b = devices
+    await a.do("pay('Rent', 'Flat', 500); account('Garage'); account('Cellar')")
+    await b.do()
+    await adopt(a, b)
+
+    async with apart(a, b):
+        await a.do("move_share('Rent', 'Garage', 50)")
+        await b.do("move_share('Rent', 'Cellar', 20)")
+
+    later = {"Bank": -500, "Flat": 480, "Cellar": 20, "Garage": 0}
+    assert dict((await agreed(a, b, "check_and_repair()"))["balances"]) == later
+    ids = [each.id for each in await b.node.conflicts()]
+    (receipt,) = await b.node.settle_conflicts(ids, prefer="a")
+    assert receipt.settled, receipt
+    await assert_settled(a, b)
+    assert dict((await agreed(a, b, "check_and_repair()"))["balances"]) == later | {
+        "Flat": 450,
+        "Cellar": 0,
+        "Garage": 50,
+    }

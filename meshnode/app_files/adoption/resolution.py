@@ -4,6 +4,7 @@ A hidden row is its conflict's *first* side.
 """
 
 from meshnode.app_files.adoption.authoring import cycles, merged_rows
+from meshnode.app_files.adoption.authoring.parts import shown_parts
 from meshnode.app_files.adoption.authoring.row_changes import create_row
 from meshnode.app_files.adoption.authoring.user_views import unseen_by_user
 from meshnode.app_files.adoption.repairing import moves, repairs
@@ -65,6 +66,7 @@ __all__ = [
     "restore_parents",
     "restore_row",
     "share_choice",
+    "shown_parts",
     "sign_now",
     "trace_key",
     "unseen_by_user",

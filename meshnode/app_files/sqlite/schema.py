@@ -18,7 +18,7 @@ from meshnode.model.collations import BUILT_IN, Collation, define_collations, fo
 from meshnode.model.origin_keys import ORIGIN
 from meshnode.model.profiles import Ids, OnClash, Profile, TableProfile, UniqueRule
 from meshnode.model.schema_records import MergeRule
-from meshnode.model.tokens import token_name
+from meshnode.model.tokens import part_list_name, token_name
 from meshnode.store.sqlite.database import UnreadableText
 from meshnode.store.tables.affinity import Affinity
 from meshnode.store.tables.definition import Column, quote
@@ -127,8 +127,20 @@ def describe(db: sqlite3.Connection, names: Collection[str], profile: Profile) -
         except RegistrationError as error:
             reasons[name] = str(error)
     linked = {each.name: replace(each, references=_references(db, each, tables, profile)) for each in tables.values()}
-    linked = _with_rules(linked, profile)
+    linked = _with_parts(_with_rules(linked, profile), profile)
     return [linked[name] for name in _parents_first(linked)], reasons
+
+
+def _with_parts(tables: Mapping[str, AppTable], profile: Profile) -> dict[str, AppTable]:
+    """Link each table that has the profile's `part_of` to its parent."""
+    linked = dict(tables)
+    for name, table in tables.items():
+        column = profile.table(name).part_of
+        if reference := next((x for x in table.references if column in x.columns and not x.is_alternative), None):
+            linked[name] = replace(linked[name], part_of=reference)
+            parent = linked[reference.parent]
+            linked[parent.name] = replace(parent, part_lists=(*parent.part_lists, part_list_name(name)))
+    return linked
 
 
 def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:

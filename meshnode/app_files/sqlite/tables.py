@@ -175,6 +175,8 @@ class AppTable:
     needs_evaluation: bool  # only SQLite can tell whether a row is valid
     has_nullable_key: bool  # the key is not the primary key, and allows nulls
     references: tuple[Reference, ...] = ()
+    part_of: Reference | None = None  # leads to the parent whose rows in this table form one value
+    part_lists: tuple[str, ...] = ()  # the cells that list its own parts, one for each table
     has_moving_key: bool = False  # a rule renumbers its key, or that of a parent which its key includes
     stand_ins: dict[str, Collation] = field(default_factory=dict)  # the node's versions of custom collations
     # Each gives a connection one of the definitions from the application's `setup`.
@@ -330,11 +332,11 @@ class AppTable:
     def internal_cells(self) -> tuple[str, ...]:
         """The replicated cells that are not columns of the file.
 
-        They hold the row that each foreign key means, exemptions from the profile's unique rules, and the values that a
-        merged row has passed on.
+        They hold the row that each foreign key means, exemptions from the profile's unique rules, the values that a
+        merged row has passed on, and the row's parts.
         """
         marks = [*(each.cell for each in self.undeclared), *([MERGED] if self.merges else [])]
-        return (*(each.cell for each in self.references), *dict.fromkeys(marks))
+        return (*(each.cell for each in self.references), *dict.fromkeys(marks), *self.part_lists)
 
     def is_merged(self, claims: Sequence[bytes], others: Sequence[bytes]) -> bool:
         return any(each.claim_in(claims) in others for each in self.merges)

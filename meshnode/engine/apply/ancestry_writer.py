@@ -44,7 +44,7 @@ from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event, encode_key
 from meshnode.model.hlc import CLOCK_BYTES, Rank
 from meshnode.model.schema_records import MergeRule
-from meshnode.model.tokens import lost_name, without_internal
+from meshnode.model.tokens import contestable, lost_name
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -208,7 +208,7 @@ class AncestryWriter:
         # A delete needs an annotation. So does a change that sets nothing, but records a lost value or a resolution.
         is_annotation = columns is None or (not columns and change.lost is not None)
         lost = change.lost or {}
-        written = without_internal(lost) if is_annotation else written_cells(columns or {})
+        written = contestable(lost) if is_annotation else written_cells(columns or {})
         view = change.view or self._default_view
         if view.read != EVERYTHING:  # only a shortcut: a view that has read every column gains no stale ones
             values = self._values_in(row, None if columns is None else written)

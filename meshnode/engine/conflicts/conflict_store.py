@@ -24,6 +24,7 @@ from meshnode.limits import CONFLICT_VALUE_BYTES, CONFLICTS, CONFLICTS_PER_SITE
 from meshnode.model.conflict import Detail, Side, Status
 from meshnode.model.conflict import conflict_id as derive_id
 from meshnode.model.hlc import RANK_BYTES, Rank
+from meshnode.model.tokens import PART_LIST
 from meshnode.store.blobs import references
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Queryable, Tx
@@ -183,6 +184,11 @@ def hides_remainder(tx: Tx, row: RowId) -> bool:
 def about_rows(tx: Queryable) -> list[Conflict]:
     """Return the listed, open conflicts that are about a whole row."""
     return select(tx, f"{_OPEN} AND column_name IS NULL")
+
+
+def about_part_lists(tx: Queryable) -> list[Conflict]:
+    """Return the listed, open conflicts between versions of a row's parts."""
+    return select(tx, f"{_OPEN} AND column_name GLOB ? ORDER BY recorded_ms, no", f"{PART_LIST}*")
 
 
 def open_ranks(tx: Queryable) -> list[tuple[bytes, int, Rank, Rank]]:

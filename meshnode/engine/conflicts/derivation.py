@@ -39,7 +39,7 @@ from meshnode.model.ancestry import Claims
 from meshnode.model.conflict import Side, Status, conflict_id
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
-from meshnode.model.tokens import is_internal
+from meshnode.model.tokens import can_conflict
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -164,7 +164,7 @@ class Derivation:
         for rank, event in ranked:
             ancestry_cells[rank] = event.ancestry
             columns = event.columns
-            if not columns or self._table.accepted(columns) is not columns or all(map(is_internal, columns)):
+            if not columns or self._table.accepted(columns) is not columns or not any(map(can_conflict, columns)):
                 return False  # not an ordinary upsert of the table's columns
             checked_winner = None
             for name in columns:

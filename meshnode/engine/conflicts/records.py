@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Literal
 from meshnode.model.conflict import COMPUTED_TOTAL, INCOMPLETE, VALUE, WRITE, Detail, Kind, Side, Status, Version
 from meshnode.model.conflict import conflict_id as derive_id
 from meshnode.model.hlc import Rank
+from meshnode.model.tokens import is_part_list
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables.pending_rows import RowId
 
@@ -82,6 +83,11 @@ class _Record(ABC):
     def is_unconverted(self) -> bool:
         """Whether it is about a value that a migration has missed. Both sides are then that one write."""
         return self.kind is Kind.CELL and bool(self.detail.text) and self.ours.rank == self.theirs.rank
+
+    @property
+    def is_part_list(self) -> bool:
+        """Whether it is between two versions of its row's parts."""
+        return is_part_list(self.column)
 
     @property
     def is_computed_total(self) -> bool:

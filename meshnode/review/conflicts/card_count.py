@@ -67,8 +67,9 @@ class CardCounter:
         # Besides a conflict's own rows, these decide its card.
         tables = meta.read_bytes(tx, meta.MESH_ID), schema_records.generation(tx), pending_rows.adopted_tables(tx)
         accidents = [file.state.accidents for file in adopted_files.read_all(tx)]
-        if (tables, accidents) != self._tally.tables:
-            self._tally = _Tally((tables, accidents))
+        part_lists = [each.change for each in conflict_store.about_part_lists(tx)]
+        if (tables, accidents, part_lists) != self._tally.tables:
+            self._tally = _Tally((tables, accidents, part_lists))
         return self._tally.cards(Causes(tx, self._runtime.membership(tx)), conflicts)
 
 

@@ -1,6 +1,7 @@
 """Explain a group of conflicts to a person, with the choices that settle it and what each one does."""
 
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from functools import cached_property
 from typing import Any, Final
 
@@ -21,7 +22,7 @@ from meshnode.model.blobs import reference_in
 from meshnode.model.conflict import Kind, Side, Status
 from meshnode.model.formatting import key_text, pluralize, quoted
 from meshnode.model.tokens import without_internal
-from meshnode.review.conflicts import counting, moved_edits, resolution
+from meshnode.review.conflicts import counting, moved_edits, part_versions, resolution
 from meshnode.review.conflicts.causes import DELETED, Group
 from meshnode.review.conflicts.plans import Pick, Plan, Scope, dismiss, shown_descendants
 from meshnode.review.conflicts.sides import Candidate, candidates, card_sides, clashing_columns, is_gone
@@ -80,7 +81,7 @@ def _editable_column(entry: Conflict) -> str | None:
     number, which is often a parent's id.
     """
     if entry.kind not in (Kind.UNIQUE, Kind.INVALID):
-        return entry.column
+        return None if entry.is_part_list else entry.column
     names = [name for name in clashing_columns(entry) if name not in queries.key_of(entry.row.key)]
     texts = [name for name in names if isinstance(entry.detail.first.value.get(name), str)]
     return (texts or names)[-1] if names else None
@@ -182,6 +183,8 @@ class Card:
             subject = "may have been changed by mistake"
         elif lead.detail.has_chosen_key:
             subject = "two different keys"
+        elif lead.is_part_list:
+            subject = f"different {self._column}"
         elif lead.is_unconverted:
             subject = f"{self._column} was not converted"
         elif lead.detail.doubts_total:
@@ -297,7 +300,7 @@ class Card:
 
     def _consequences(self, plan: Plan) -> Iterator[str]:
         """Say what a plan does to rows that the choice does not mention."""
-        if self._lead.kind in (Kind.CELL, Kind.DELETE, Kind.ORPHAN):
+        if self._lead.kind in (Kind.CELL, Kind.DELETE, Kind.ORPHAN) and not self._lead.is_part_list:
             yield from self._further_writes(plan)
         if plan.side_effects is not None and (workspace := self._scope.workspace):
             # The choices between two rows with one unique value say what becomes of the shown one and its children.
@@ -334,6 +337,8 @@ class Card:
     def _choices(self) -> Iterator[Option]:
         if self._lead.detail.is_rival_child:
             return self._for_rival_child()
+        if self._lead.is_part_list:
+            return self._for_parts()
         return {
             Kind.CELL: self._for_cell,
             Kind.DELETE: self._for_delete,
@@ -380,6 +385,28 @@ class Card:
             yield from _value_option(
                 "Write another value", f"Sets {self._column} to what you enter, on every device.", start
             )
+
+    def _for_parts(self) -> Iterator[Option]:
+        """Offer each version of a row's parts as a whole, and the present parts if they are neither."""
+        column, lists, options = self._lead.column or "", self._group.described, []
+        for each in candidates(self._causes, self._group):
+            is_shown = each.shown and not self._has_other_parts(each)
+            label = f"{'Keep' if is_shown else 'Use'} {each.owner} version"
+            effect = f"Gives {self._phrase} exactly {each.owner} {self._column}, on every device."
+            rest = [entry for entry in lists if entry is not each.entry]
+            options.append(_version_option(msgspec.structs.replace(each, shown=is_shown), label, effect, rest))
+        yield from options
+        if not (any(each.is_current for each in options) or self._causes.is_missing(self._group.row)):
+            picks = [Pick(self._lead, {column: self._causes.values(self._group.row).get(column)})]
+            effect = f"Leaves the {self._column} as they are now, on every device."
+            yield Option("keep", "Keep what is shown", effect, picks, lists[1:], is_current=True)
+
+    def _has_other_parts(self, version: Candidate) -> bool:
+        """Return whether choosing a version may change a part. The API writes parts without their list."""
+        workspace = self._scope.workspace
+        with suppress(UsageError):
+            return workspace is None or bool(part_versions.changes_for(workspace, version.entry, version.side.rank))
+        return True
 
     def _for_delete(self) -> Iterator[Option]:
         """Offer to keep the row with everything that depends on it, or to delete all that."""

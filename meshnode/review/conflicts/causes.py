@@ -24,7 +24,7 @@ from meshnode.model.membership import Membership
 from meshnode.model.row_names import readable_name
 from meshnode.model.schema_records import MergeRule
 from meshnode.model.site import short_text
-from meshnode.model.tokens import without_internal
+from meshnode.model.tokens import is_part_list, without_internal
 from meshnode.review.conflicts import versions
 from meshnode.review.conflicts.labels import Labels
 from meshnode.review.conflicts.rows_behind import RowsBehind
@@ -34,7 +34,15 @@ from meshnode.store.log import event_log, key_marks, schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
-from meshnode.store.tables import adopted_files, declared_rules, pending_rows, queries, row_states, whole_rows
+from meshnode.store.tables import (
+    adopted_files,
+    declared_rules,
+    part_lists,
+    pending_rows,
+    queries,
+    row_states,
+    whole_rows,
+)
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_family import RowFamily
@@ -82,7 +90,9 @@ class Group(msgspec.Struct, frozen=True):
 
     @property
     def described(self) -> list[Conflict]:
-        """The conflicts without those of an orphan that was deleted too, which would name its edit twice."""
+        """The conflicts to name, without a version's parts, or an orphan whose edit would be named twice."""
+        if self.lead.is_part_list:
+            return [each for each in self.entries if each.is_part_list]
         deleted = {each.row for each in self.entries if each.kind is Kind.DELETE}
         return [each for each in self.entries if each.kind is not Kind.ORPHAN or each.row not in deleted]
 
@@ -115,12 +125,40 @@ class Causes:
         return text_id(self.cause(entry))
 
     def cause(self, entry: Conflict) -> Hashable:
+        entry = self.deciding_list(entry) or entry
         cause: Hashable = entry.id  # a decided conflict, a cycle or a rival child is a group of its own
         if entry.is_undecided and entry.kind is not Kind.CYCLE and not entry.detail.is_rival_child:
             kind = (self.hiding_cause(entry) or entry).kind
             # The id is a hash of this text, so a plain tuple keeps it the same in every release.
             cause = (tuple(self.root(entry)), entry.column, Kind.DELETE if kind is Kind.ORPHAN else kind)
         return cause
+
+    def deciding_list(self, entry: Conflict) -> Conflict | None:
+        """Return the conflict about a list of parts, if this one lies between the versions that it offers."""
+        lists = self._part_lists.get(entry.row, []) if entry.between_events and entry.is_undecided else []
+        versions = [side.rank for each in lists for side in each.sides]
+        writes = (side.rank for side in entry.sides if entry.column or side.is_write)
+        is_between = lists and all(any(part_lists.is_in_version(each, x) for x in versions) for each in writes)
+        return lists[0] if is_between else None
+
+    def decided_by_list(self, entry: Conflict) -> list[Conflict]:
+        """Return the open conflicts of the parts that choosing one of a list's versions decides."""
+        found = (each for row in self._listed_parts(entry) for each in conflict_store.of_row(self.tx, row))
+        return [each for each in found if self.cause(each) == self.cause(entry)]
+
+    def _listed_parts(self, entry: Conflict) -> list[RowId]:
+        lists = (each for each in conflict_store.of_row(self.tx, entry.row) if each.column == entry.column)
+        ranks = dict.fromkeys(side.rank for each in (entry, *lists) for side in each.sides)
+        return sorted({row for rank in ranks for row in part_lists.rows_in(self.tx, entry.column or "", rank)})
+
+    @cached_property
+    def _part_lists(self) -> dict[RowId, list[Conflict]]:
+        """The open conflicts about a list of parts, by each row that one of that list's versions has."""
+        found = defaultdict(list)
+        for entry in conflict_store.about_part_lists(self.tx):
+            for row in self._listed_parts(entry):
+                found[row].append(entry)
+        return dict(found)
 
     def hiding_cause(self, entry: Conflict) -> Conflict | None:
         """Return the conflict that hides an orphan's ancestor. Without one, the cause is that ancestor's delete."""
@@ -164,7 +202,7 @@ class Causes:
         column, value = entry.column, entry.ours.value
         if column is None or entry.is_unconverted or entry.detail.doubts_total:
             return False
-        if not may_count(value) or value != entry.theirs.value:
+        if not may_count(value) or value != entry.theirs.value or self.deciding_list(entry):
             return False
         if declared_rules.in_effect(self.tx, entry.table_no, {}).get(column) is MergeRule.SUM:
             return True
@@ -227,6 +265,9 @@ class Causes:
         """Return the open conflicts that may share a cause with these."""
         kinds = {each.kind for each in named}
         found = [each for row in dict.fromkeys(x.row for x in named) for each in conflict_store.of_row(self.tx, row)]
+        lists = {each.id: each for each in (self.deciding_list(x) or x for x in named) if each.is_part_list}
+        for each in lists.values():
+            found += [*conflict_store.of_row(self.tx, each.row), *self.decided_by_list(each)]
         if Kind.ORIGIN in kinds:
             found += versions.open_conflicts(self.tx)
         # The remaining kinds can involve parents and children, in any table.
@@ -245,6 +286,7 @@ class Causes:
 
     def root(self, entry: Conflict) -> RowId:
         """Return the topmost of the missing ancestors that explain a conflict, or else its own row."""
+        entry = self.deciding_list(entry) or entry
         path = [entry.row]
         if entry.kind not in (Kind.DELETE, Kind.ORPHAN) or not entry.is_undecided or entry.detail.is_rival_child:
             return entry.row
@@ -298,7 +340,12 @@ class Causes:
         return self.labels.noun(self.table(row))
 
     def column(self, row: RowId, name: str | None) -> str:
-        return self.labels.column(self.table(row), name or "")
+        return self._parts_noun(row, name) if is_part_list(name) else self.labels.column(self.table(row), name or "")
+
+    def _parts_noun(self, row: RowId, column: str) -> str:
+        listed = part_lists.decode_untrusted(self.values(row).get(column))
+        table = listed and self._tables.entry(self.tx, listed.schema, listed.table)
+        return self.labels.several(table.text) if table else "parts"
 
     def phrase(self, row: RowId) -> str:
         """Name a row in a sentence: `the recipe “Bread”`."""
@@ -413,6 +460,8 @@ class Causes:
         match entry.kind:
             case _ if entry.detail.used_stale_id:
                 text = f"{first} changed {self.phrase(row)} by an id that sync had moved, perhaps meaning another"
+            case Kind.CELL if entry.is_part_list:
+                text = f"{first} and {second} both changed the {column} of {self.phrase(row)}"
             case Kind.CELL if entry.is_unconverted:
                 text = f"A migration converted {column}, but missed {self.phrase(row)}"
             case Kind.CELL if entry.is_computed_total:

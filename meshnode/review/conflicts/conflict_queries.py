@@ -28,7 +28,7 @@ from meshnode.model.membership import Membership
 from meshnode.model.origin_keys import without_origin
 from meshnode.model.site import short_text, site_text
 from meshnode.model.tokens import without_internal
-from meshnode.review.conflicts import grouping, versions
+from meshnode.review.conflicts import grouping, part_texts, versions
 from meshnode.review.conflicts.causes import DELETED, Causes, Removal
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import named_sites
@@ -180,6 +180,8 @@ def _views(tx: Tx, membership: Membership, found: list[Conflict]) -> list[Confli
             views[at] = _against_key_change(tx, each, views[at], removal)
         if copies := causes.outdated_copies(each):
             views[at] = _without_columns(views[at], copies)
+        if each.is_part_list:
+            views[at] = _with_parts_as_text(causes, each, views[at])
     return [
         replace(view, row_name=causes.name(entry.row), summary=causes.summary(entry), group=card_id)
         for view, entry, card_id in zip(views, found, grouping.card_ids(causes, found), strict=True)
@@ -195,6 +197,14 @@ def _against_key_change(tx: Tx, found: Conflict, view: ConflictView, removal: Re
         return view
     detail = f"hidden: the row was edited on one device and {removal.state} on another"
     return replace(_without_columns(view, found.detail.first.value.keys() - state.columns.keys()), detail=detail)
+
+
+def _with_parts_as_text(causes: Causes, found: Conflict, view: ConflictView) -> ConflictView:
+    """Replace the internal lists of a row's parts by what a card shows."""
+    texts = part_texts.describe(causes, found, [each.rank for each in found.sides])
+    sides = zip((view.ours, view.theirs), texts, strict=True)
+    ours, theirs = (replace(side, value=text[:CONFLICT_VALUE_BYTES], left_out=False) for side, text in sides)
+    return replace(view, column=causes.column(found.row, found.column), ours=ours, theirs=theirs, other=None)
 
 
 def _without_columns(view: ConflictView, columns: Container[str]) -> ConflictView:

@@ -92,7 +92,8 @@ def _in_same_runs(causes: Causes, groups: Iterable[Group]) -> list[Conflict]:
 
 
 def _can_join(causes: Causes, group: Group) -> bool:
-    return not causes.batch(group.entries) and all(map(_is_between_devices, group.entries))
+    deciding = (causes.deciding_list(each) or each for each in group.entries)
+    return not causes.batch(group.entries) and all(map(_is_between_devices, deciding))
 
 
 def _is_between_devices(entry: Conflict) -> bool:
@@ -109,6 +110,7 @@ def links(causes: Causes, entries: Sequence[Conflict]) -> list[Link]:
 
 
 def _link(causes: Causes, entry: Conflict, deleted: Container[RowId]) -> Link:
+    entry = causes.deciding_list(entry) or entry
     if entry.detail.is_rival_child:
         return None
     if batch := causes.batch([entry]):

@@ -51,15 +51,15 @@ from meshnode.engine.conflicts.records import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
 from meshnode.model.ancestry import Ranges
-from meshnode.model.conflict import Kind, Side, Status, same_value
+from meshnode.model.conflict import SITE_OF_RANK, Kind, Side, Status, same_value
 from meshnode.model.event import Event
 from meshnode.model.hlc import CLOCK_BYTES, Rank
 from meshnode.model.tokens import before_token, is_reference_of
-from meshnode.review.conflicts import moved_edits, resolution, reused_keys, ruled_cell, versions
+from meshnode.review.conflicts import moved_edits, part_versions, resolution, reused_keys, ruled_cell, versions
 from meshnode.review.conflicts.causes import Causes
 from meshnode.review.conflicts.side_effects import SideEffects
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import queries, row_states
+from meshnode.store.tables import queries, row_heads, row_states
 from meshnode.store.tables.counted_columns import CountedColumns
 from meshnode.store.tables.pending_rows import RowId
 
@@ -125,6 +125,14 @@ def _for_duplicates(tx: Tx, pick: Pick) -> Iterator[Pick]:
             yield Pick(copy, choice if isinstance(choice, dict) else repeats.same_side(tx, entry, choice, copy))
 
 
+def _for_parts(causes: Causes, pick: Pick) -> Iterator[Pick]:
+    """Yield what choosing a version of a row's parts means for their own conflicts."""
+    entry, choice = pick
+    site = choice.site if isinstance(choice, Side) else None
+    for each in causes.decided_by_list(entry):
+        yield Pick(each, each.theirs if each.theirs.site == site else each.ours)
+
+
 class Plan:
     """The changes for some picks, which are signed as one changeset. Raises UsageError if they cannot be made.
 
@@ -144,6 +152,8 @@ class Plan:
         pairs = [(pick, each) for pick in picks for each in _for_duplicates(scope.causes.tx, pick)]
         copies, self._duplicates = [each for _, each in pairs], {each.entry.row for pair in pairs for each in pair}
         picks = [*picks, *copies]
+        # A version of a row's parts has all their values, so their own conflicts only need closing.
+        self._closed = [each for pick in picks if pick.entry.is_part_list for each in _for_parts(scope.causes, pick)]
         self._scope, self._tx, self._picks = scope, scope.causes.tx, picks
         self._ordered: list[LocalChange] = []  # as they are signed; peers recognize a key change by this order
         self._moved: dict[RowId, RowId] = {}  # the present key of each picked row that has got another
@@ -156,12 +166,15 @@ class Plan:
                 self._cell_picks[pick.entry.row].append(pick)
             elif pick.entry.between_events and pick.choice is pick.entry.write:
                 self._kept_edits[pick.entry.row].append(pick)
+        for pick in self._closed:
+            self._picked[pick.entry.row].append(pick)
         skipped = scope.causes.family.skipped
         if scope.workspace is not None:
             self._add_moved_edits(scope.workspace, {each.entry.row for each in copies})
         for pick in picks:
             if pick.entry.row not in self._moved:
                 self._add(self._changes_for(pick))
+            self._add(self._changes_to_parts(pick))
             self._check_version(pick)
             self._check_column(pick)
             self._check_key(pick)
@@ -298,7 +311,7 @@ class Plan:
         context, workspace, tx = self._scope.context, self._scope.workspace, self._tx
         settled_ids = defaultdict[RowId, set[bytes]](set)
         unchanged = defaultdict[RowId, list[str]](list)  # the rows to confirm, with their columns
-        for entry, choice in (each for each in self._picks if not self._is_overruled(each)):
+        for entry, choice in (each for each in (*self._picks, *self._closed) if not self._is_overruled(each)):
             # A kept orphan is confirmed too, so that a concurrent decision to delete it conflicts with this one.
             needs_event = entry.between_events or entry.kind is Kind.ORPHAN
             if needs_event and not self._writes(entry):
@@ -373,6 +386,12 @@ class Plan:
         if isinstance(choice, dict):  # the user's own value
             return file_resolution.write_version(workspace, entry.row, choice, entry.detail.deleted_row, confirms=True)
         return file_resolution.changes_for(workspace, entry, prefer_first=choice is entry.sides[0])
+
+    def _changes_to_parts(self, pick: Pick) -> list[LocalChange]:
+        (entry, choice), workspace = pick, self._scope.workspace
+        if workspace is None or not (entry.is_part_list and isinstance(choice, Side)):
+            return []
+        return part_versions.changes_for(workspace, entry, choice.rank)
 
     def _discarding_cells(self, row: RowId) -> Values | None:
         """Return what a chosen delete writes if its key has a new row, which must stay. Otherwise return None."""
@@ -459,7 +478,7 @@ class Plan:
     def _check_column(self, pick: Pick) -> None:
         """Raise UsageError if the file has no place for a chosen value that is not the cell's current one."""
         (entry, choice), workspace = pick, self._scope.workspace
-        if workspace is not None and entry.column is not None:
+        if workspace is not None and entry.column is not None and not entry.is_part_list:
             state = row_states.get(self._tx, *entry.row)
             if not (state and isinstance(choice, Side) and choice.rank == state.columns.get(entry.column)):
                 file_resolution.require_column(workspace, entry.row, entry.column)
@@ -499,6 +518,9 @@ class Plan:
         deletes = [(row, each) for row, rank in deletes for each in family.repeated_deletes(row, rank)]
         children = dict.fromkeys(child for each in deletes for child in family.deleted_with(*each))
         waiting = [row for row in children if row not in self.changes and self._is_gone(workspace, row)]
+        # A device that kept the parent may have deleted a child on purpose.
+        deleters = {rank[SITE_OF_RANK] for _, rank in deletes}.union(*(_deleters(workspace, x) for x, _ in deletes))
+        waiting = [row for row in waiting if _deleters(workspace, row) <= deleters]
         # A child with two parents may have to wait for the second.
         while waiting:
             unrestored = [row for row in waiting if not self._restore_child(workspace, row)]
@@ -574,6 +596,13 @@ def choose_origin(context: Context, tx: Tx, row: RowId, site: bytes) -> list[byt
     entry = context.tables.numbered(tx, row.table_no)
     found = versions.versions_of(tx, queries.Table(tx, entry.schema, entry.name), queries.key_of(row.key))
     return found.choose(site, context.env.wall_ms())
+
+
+def _deleters(workspace: Workspace, row: RowId) -> set[bytes]:
+    """Return the sites that have deleted a row concurrently with another write to it."""
+    state = row_states.get(workspace.tx, *row) if row_heads.get(workspace.tx, *row) else None
+    heads = workspace.heads(row, state) if state and row.table_no in workspace.tables else None
+    return {each.site for each in heads.heads(None)} if heads else set()
 
 
 def _cannot_outlive_parent(_table: BoundTable, _child: BaseRow, reference: Reference) -> bool:

@@ -16,7 +16,7 @@ from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import hlc_of_rank
 from meshnode.model.origin_keys import without_origin
 from meshnode.model.tokens import without_internal
-from meshnode.review.conflicts import value_display
+from meshnode.review.conflicts import part_texts, value_display
 from meshnode.review.conflicts.causes import DELETED, Causes, Group
 from meshnode.review.conflicts.conflict_queries import is_incomplete, shown_side
 from meshnode.store.sqlite.id_maps import SiteNumbers
@@ -54,7 +54,7 @@ def candidates(causes: Causes, group: Group) -> list[Candidate]:
     """Return the distinct versions between which a person chooses, oldest first."""
     by_identity: dict[object, Candidate] = {}
     # Three or more versions of a cell or row make several conflicts. In other groups, only the lead has the versions.
-    for entry in group.entries if group.lead.kind in (Kind.CELL, Kind.ORIGIN) else [group.lead]:
+    for entry in group.described if group.lead.kind in (Kind.CELL, Kind.ORIGIN) else [group.lead]:
         loaded = [load_side(causes.tx, SiteNumbers(), side, entry.column) for side in entry.sides]
         shown = _shown_index(causes, entry, loaded)
         for at, side in enumerate(entry.sides):
@@ -111,6 +111,8 @@ def card_sides(causes: Causes, group: Group) -> list[CardSide]:
         return [_with_fields(side, causes, lead.row, cells, {}, clashing=())]
     if lead.kind in (Kind.DELETE, Kind.ORPHAN):
         return _format_delete_sides(causes, group)
+    if lead.is_part_list:
+        return _format_part_versions(causes, group)
     # A side without a value is NULL in a cell. Otherwise it is no version, as when a refused row has no valid one.
     versions = [each for each in candidates(causes, group) if lead.kind is Kind.CELL or each.side.is_write]
     # Each is compared with the latest version, and the latest with the earliest.
@@ -162,6 +164,18 @@ def _format_version(causes: Causes, version: Candidate, other: Candidate) -> Car
         side = replace(side, heading=refused if version.side is entry.sides[0] else "The last valid version")
     clashing = cells if entry.kind is Kind.CELL else clashing_columns(entry)
     return _with_fields(side, causes, version.row, cells, _cells(other), clashing=clashing)
+
+
+def _format_part_versions(causes: Causes, group: Group) -> list[CardSide]:
+    """Show each version of a row's parts as one text."""
+    versions, column = candidates(causes, group), causes.column(group.row, group.lead.column)
+    texts = part_texts.describe(causes, group.lead, [each.side.rank for each in versions])
+    others = [*[texts[-1]] * (len(texts) - 1), texts[0]]
+    fields = (replace(value_display.field(column, *each), clashes=True) for each in zip(texts, others, strict=True))
+    return [
+        CardSide(heading=f"{each.owner} version", written_ms=_time(each.side), shown=each.shown, fields=[field])
+        for each, field in zip(versions, fields, strict=True)
+    ]
 
 
 def _format_delete_sides(causes: Causes, group: Group) -> list[CardSide]:

@@ -18,12 +18,13 @@ from meshnode.errors import CodecError
 from meshnode.model.blobs import Blob, attachments_in, blobs_in
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
+from meshnode.model.tokens import is_part_list
 from meshnode.store.blobs import references
 from meshnode.store.log import event_log
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
-from meshnode.store.tables import pending_rows, row_heads, row_states
+from meshnode.store.tables import part_lists, pending_rows, row_heads, row_states
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_family import RowFamily
 from meshnode.store.tables.value_lookup import lookup_values
@@ -46,7 +47,7 @@ class _Conflict(NamedTuple):
     sides: tuple[Rank, ...] = ()
     has_values: bool = True  # the conflict store holds the values of both sides
     is_derived: bool = False
-    hides_row: bool = False
+    needs_history: bool = False  # an invalid row goes back to its last valid version, and a part to an earlier one
     cells: Mapping[str, Rank] = {}  # the event of each cell that conflicts with a delete
 
 
@@ -94,7 +95,7 @@ class ConflictNeeds:
         conflicts = self._open_conflicts(row)
         if not conflicts:
             return set()
-        if any(each.hides_row for each in conflicts):  # an invalid row goes back to its last valid version
+        if any(each.needs_history for each in conflicts):
             return {event.rank for event in self._logged_events(row)}
         # The two sides are needed if the conflict store lacks their values, or they may refer to blobs.
         has_blobs = references.of_row_exist(self._tx, *row)
@@ -157,8 +158,11 @@ class ConflictNeeds:
                 ranks = _cell_ranks(cells)
                 found = _Conflict(is_open, column, (ours, theirs, *ranks.values()), has_values, derived, cells=ranks)
             else:
-                found = _Conflict(is_open, hides_row=bool(active))
+                found = _Conflict(is_open, needs_history=bool(active))
             by_row[RowId(table_no, key)].append(found)
+            if is_open and is_part_list(column):  # either version of the parts may be chosen, with all its values
+                for part in {row for rank in (ours, theirs) for row in part_lists.rows_in(self._tx, column, rank)}:
+                    by_row[part].append(_Conflict(is_open=True, needs_history=True))
         return dict(by_row)
 
     @cached_property

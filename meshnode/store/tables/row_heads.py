@@ -15,7 +15,7 @@ from meshnode.model import ancestry
 from meshnode.model.ancestry import Claim, Claims, Periods
 from meshnode.model.event import Cell, Event
 from meshnode.model.hlc import RANK_BYTES, Rank, hlc_of_rank
-from meshnode.model.tokens import with_lost_values, without_internal
+from meshnode.model.tokens import contestable, with_lost_values
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import event_log
 from meshnode.store.sqlite import meta
@@ -86,11 +86,8 @@ def _unpack(packed: bytes) -> set[Rank]:
 
 
 def written_cells(columns: Mapping[str, Cell]) -> Mapping[str, Cell]:
-    """Return the cells of an upsert that can conflict, or a placeholder if it sets only the key.
-
-    Internal cells are left out: the one that names a parent row wins and loses with its foreign key.
-    """
-    return without_internal(columns) or {KEY_ONLY: None}
+    """Return the cells of an upsert that can conflict, or a placeholder if it has none."""
+    return contestable(columns) or {KEY_ONLY: None}
 
 
 class HeadReader:
@@ -153,7 +150,7 @@ class HeadReader:
             write.counts = counts
         # The merge state still names a winner whose event was evicted, but not its values or ancestry.
         for rank in state.ranks() - writes.keys():
-            cells = {name: None for name, won in without_internal(state.columns).items() if won == rank}
+            cells = {name: None for name, won in contestable(state.columns).items() if won == rank}
             kind = Kind.DELETE if rank == state.tombstone else Kind.UPSERT
             writes[rank] = Write(rank, kind, cells, None, is_logged=False)
         return RowHeads(writes.values())
@@ -166,7 +163,7 @@ class HeadReader:
             return Write(rank, Kind.DELETE, {}, claims)
         if event.is_annotation:
             payload = with_lost_values(event.columns)
-            lost = with_current_names(without_internal(payload), table.aliases)
+            lost = with_current_names(contestable(payload), table.aliases)
             return Write(rank, Kind.ANNOTATION, lost, claims, payload=payload)
         cells = with_current_names(written_cells(event.columns), table.aliases)
         # A column that this device lacks cannot refuse a value, so its cell stays.

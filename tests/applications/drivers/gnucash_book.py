@@ -58,6 +58,19 @@ def payments():
     return {split.parent.GetDescription(): split.parent for split in splits}
 
 
+def move_share(description, path, amount):
+    """Book a part of a payment to another account."""
+    payment = payments()[description]
+    payment.BeginEdit()
+    cost, share = max(payment.GetSplitList(), key=lambda each: each.GetValue().to_double()), Split(book)
+    share.SetParent(payment)
+    share.SetAccount(account(path))
+    for split, value in (cost, int(cost.GetValue().to_double()) - amount), (share, amount):
+        split.SetValue(GncNumeric(value))
+        split.SetAmount(GncNumeric(value))
+    payment.CommitEdit()
+
+
 def add_customer(number, name):
     Customer(book, number, euro, name)
 

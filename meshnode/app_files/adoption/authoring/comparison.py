@@ -48,7 +48,7 @@ from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.hlc import CLOCK_BYTES, Rank
 from meshnode.model.schema_records import MergeRule, VersionChange
-from meshnode.model.tokens import is_internal, without_internal
+from meshnode.model.tokens import can_conflict, without_internal
 from meshnode.store.log import event_log
 from meshnode.store.tables import row_heads, row_states, whole_rows
 from meshnode.store.tables.pending_rows import RowId
@@ -79,7 +79,7 @@ class Comparison:
 
     def unseen(self, names: Iterable[str]) -> dict[str, Rank]:
         """Return the unseen write in each of these columns, unless it may be replaced without a conflict."""
-        writes = ((name, self._rank(name)) for name in names if name not in self._replaced and not is_internal(name))
+        writes = ((name, self._rank(name)) for name in names if name not in self._replaced and can_conflict(name))
         return {name: rank for name, rank in writes if rank and not self._is_expendable(name)}
 
     def missed_by(self, changes: Sequence[LocalChange]) -> dict[str, Rank]:
@@ -540,7 +540,8 @@ class Comparison:
         if unsigned.action is Action.FOUND:
             return Source.FOUND
         if unsigned.action is Action.UPDATE:
-            if not self._workspace.latest_columns(self._table) >= {*unsigned.written}:
+            is_part = unsigned.signs_all and self._table.app.part_of  # it may have no column to write
+            if is_part or not self._workspace.latest_columns(self._table) >= {*unsigned.written}:
                 return Source.EDITED
             # A declared migration's result yields. If it converted a user's edit, that edit has its own conflict with
             # the delete. But a value that it has moved here from another row has none.

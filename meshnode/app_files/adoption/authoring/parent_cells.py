@@ -86,7 +86,7 @@ def add_to_edit(
                 payload.update({name: row[name] for name in reference.columns if name in unsigned.written})
         # A write of every cell outlives a concurrent delete as a whole row, which must still name its parents.
         known_cell = change.base.values.get(reference.cell)
-        if unsigned.may_be_other_row and known_cell and known_cell == stored.values.get(reference.cell):
+        if unsigned.signs_all and known_cell and known_cell == stored.values.get(reference.cell):
             payload.setdefault(reference.cell, known_cell)
 
 

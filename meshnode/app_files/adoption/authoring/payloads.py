@@ -44,7 +44,7 @@ def changed_cells(
     without_event = {*unsigned.written, *change.table.checks.defaults, *carried, *explicit} - stored.values.keys()
     to_merge = _edits_to_merge(change, unsigned, stored)
     changed = {*differing(own, stored.values, syncable), *without_event, *to_merge}
-    changed.update(unsigned.written if unsigned.may_be_other_row else ())
+    changed.update(unsigned.written if unsigned.signs_all else ())
     if totals := {name: own.get(name) for name in unsigned.written if name in change.table.app.totals}:
         changed.update(change.workspace.counts_among(change.table, totals))  # even if its changes have cancelled out
     changed.difference_update(_record_sum_conflicts(change, unsigned, stored, own))

@@ -132,6 +132,7 @@ def _try_simple_insert(change: CapturedChange, unsigned: Unsigned, parents: Pare
     if is_mapped or has_rules or has_other_cells or unsigned.cleared or decision.lacks_content:
         return False
     parent_cells.add_to_insert(change, parents, own, cells)
+    cells.update(unsigned.part_lists)
     # A value may be too large or otherwise unfit for one event.
     if not limits.are_ordinary(cells.values(), len(change.row.key)):
         return False
@@ -170,7 +171,7 @@ def _create(change: CapturedChange, unsigned: Unsigned, parents: Parents) -> Non
         _set_next_base(change, unsigned, values, syncable)
         return
     parent_cells.add_to_insert(change, parents, values, payload)
-    payload.update(exemptions.to_sign(workspace, change.row, change.base, whole=True))
+    payload.update(exemptions.to_sign(workspace, change.row, change.base, whole=True), **unsigned.part_lists)
     values.update(payload)
     change.decision.changes += create_row(workspace, table, stored, values, payload, key_bytes=len(change.row.key))
     if stored is None:  # omit the nulls that have no event, as a checkout would
@@ -206,10 +207,12 @@ def _edit(change: CapturedChange, unsigned: Unsigned, stored: StoreRow, parents:
     # A reader cannot sign internal cells either, so they alone would hold up a row that it has only migrated.
     if payload or unsigned.written or unsigned.action is not Action.UPDATE or is_writer(workspace.context):
         parent_cells.add_to_edit(change, unsigned, stored, parents, values, payload)
-        payload.update(exemptions.to_sign(workspace, change.row, base, whole=False))
+        payload.update(exemptions.to_sign(workspace, change.row, base, whole=False), **unsigned.part_lists)
     values.update(payload)
     if payload:
         _add_edits(change, values, payload)
+    elif unsigned.signs_all and not table.app.columns:  # the key is all that there is to write
+        change.decision.changes.append(table.change(values, {}))
     after = _set_next_base(change, unsigned, values, decided)
     if _may_skip_checkout(change, after, payload, parents):
         change.decision.is_current = current_rows.is_plain_edit(workspace, table, after, stored, payload)

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from meshnode.app_files.adoption.authoring import cycles, moved_deletes, parent_cells, row_changes
+from meshnode.app_files.adoption.authoring import cycles, moved_deletes, parent_cells, parts, row_changes
 from meshnode.app_files.adoption.authoring.captured_change import CapturedChange
 from meshnode.app_files.adoption.authoring.signed_rows import SignedRows
 from meshnode.app_files.adoption.authoring.signing_queue import SigningPage
@@ -68,6 +68,8 @@ def sign(workspace: Workspace, not_before_ms: int, check_stop: Callable[[], None
         if found_page.rows:
             yield found_page
             return
+        if signer.may_sign:
+            parts.queue_whole_versions(workspace)
         while workspace.has_queued(Queue.WRITTEN) and (page := signer.next_page()).rows:
             yield page
 
@@ -93,7 +95,8 @@ def sign_commits(workspace: Workspace, commits: Sequence[Sequence[NotedRow]]) ->
     page = SigningPage(workspace, Queue.WRITTEN, PAGE_ROWS, PAGE_BYTES)
     queued = page.by_noted_row()
     is_exact = len(queued) == len(page.rows) and queued.keys() == set(chain(*commits))
-    if not is_exact or workspace.has_queued(Queue.FOUND, Queue.DEFERRED):
+    has_parts = any(workspace.tables[row.table_no].app.part_of for row in page.rows)  # they need their siblings
+    if not is_exact or has_parts or workspace.has_queued(Queue.FOUND, Queue.DEFERRED):
         return None
     signer, context = _Signer(workspace), workspace.context
     changesets = (signer.dated_changes(page, map(queued.__getitem__, x), context.clock.physical + 1) for x in commits)
@@ -168,7 +171,9 @@ def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, m
     unsigned = base.unsigned
     if not may_sign and unsigned.action is Action.UPDATE:  # setting a value back withdraws a reader's edit
         unsigned = replace(unsigned, written=differing(base.mesh_row, base.values, unsigned.written))
-    change = CapturedChange(workspace, row, base, stored, at_ms, page.duplicates)
+    # A parent's parts must all win or all lose, so each counts as later than whatever the store has.
+    compared_ms = max(at_ms, workspace.context.clock.physical) if table.app.part_of else at_ms
+    change = CapturedChange(workspace, row, base, stored, compared_ms, page.duplicates)
     decision = row_changes.decide(change, unsigned, page.parents.find)
     # If no column was written, dropping the change loses nothing.
     if not may_sign and unsigned == Unsigned(Action.UPDATE, parents=unsigned.parents):

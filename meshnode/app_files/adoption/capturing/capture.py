@@ -343,7 +343,7 @@ class Capture:
             after.unsigned = self._combine(earlier, changed, written, unproven)
             nulled = (name for name in unproven if self._may_be_cleared(before, name, values[name]))
             after.unsigned.cleared = list(dict.fromkeys([*earlier.cleared, *nulled]))
-            after.unsigned.may_be_other_row = write is Write.EVERY_CELL or earlier.may_be_other_row
+            after.unsigned.signs_all = write is Write.EVERY_CELL or earlier.signs_all
         if changed or after != before:
             self._save(RowId(table.no, key), before, after, note.written_ms)
 

@@ -91,6 +91,8 @@ def _named_columns(section: TableProfile) -> Iterator[tuple[KeyPath, str]]:
         yield from (((key, at), name) for at, name in enumerate(getattr(section, key)))
     for key in ("references", "merge", "paths", "defaults", "stock_rows"):
         yield from (((key, name), name) for name in getattr(section, key))
+    if section.part_of:
+        yield ("part_of",), section.part_of
     for at, group in enumerate(section.together):
         yield from ((("together", at), name) for name in group)
     for at, rule in enumerate(section.unique):
@@ -102,6 +104,9 @@ def _impossibilities(section: TableProfile, table: AppTable, tables: Mapping[str
     if section.ids is Ids.DENSE and not table.rowid_key:
         advice = 'to number another column, use `unique` with on_clash = "renumber"'
         yield ProfileError((*path, "ids"), f"table {quoted(table.name)} has no INTEGER PRIMARY KEY: {advice}")
+    if section.part_of and table.part_of is None:
+        text = f"column {quoted(section.part_of)} must refer to one synced table: name that in `references`"
+        yield ProfileError((*path, "part_of"), text)
     for column, parent in parents_of(section):
         if parent in tables and len(tables[parent].key) > 1:
             text = f"one column cannot refer to table {quoted(parent)}, whose key has several"

@@ -210,4 +210,5 @@ def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Ite
 
 
 def cells_of(table: BoundTable, values: Values) -> Values:
-    return {name: values[name] for name in table.cells if name in values}
+    """Return the cells that a copy of a row needs. A list of its parts holds only where it was signed with them."""
+    return {name: values[name] for name in table.cells if name in values and name not in table.app.part_lists}

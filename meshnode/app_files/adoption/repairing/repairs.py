@@ -16,7 +16,8 @@
 
 So one device repairs each, with ordinary events, and what it displaces becomes a conflict. A repair writes everything
 that the constraint reads in one changeset, so whichever of two concurrent repairs wins, no further one is needed.
-Any writer leads a SET NULL reference to a changed key, and deletes a key that `rival_children` share.
+Any writer leads a SET NULL reference to a changed key, deletes a key that `rival_children` share, and deletes the
+parts that only a losing version has (`lost_parts.py`).
 """
 
 from collections.abc import Iterator, Mapping
@@ -29,6 +30,7 @@ from meshnode.app_files.adoption.authoring.migration_results import Results
 from meshnode.app_files.adoption.authoring.row_changes import create_row
 from meshnode.app_files.adoption.profiles import catalog
 from meshnode.app_files.adoption.repairing import equal_rows, moves, renumbering, starter_folding
+from meshnode.app_files.adoption.repairing.lost_parts import LostParts
 from meshnode.app_files.adoption.row_identity import id_clashes, rival_children
 from meshnode.app_files.adoption.row_identity.parents import moved_parent, parent_key, pointing_to
 from meshnode.app_files.adoption.row_identity.rewrites import reinsertions
@@ -56,6 +58,7 @@ from meshnode.store.log import event_log, history_gaps, watermarks
 from meshnode.store.tables import adopted_files, row_states, whole_rows
 from meshnode.store.tables.deleted_values import DeletedValues
 from meshnode.store.tables.pending_rows import RowId, by_table
+from meshnode.store.tables.queries import key_of
 from meshnode.tables.definitions.versions import Order
 
 
@@ -92,6 +95,7 @@ class Repairs:
         # Each of these is signed on its own, because other repairs might write to the old keys.
         changes = (
             self._separate_children(decided)
+            or self._show_whole_parts(decided)
             or self._unite_starter_rows()
             or self._move(verdicts)
             or self._renumber(verdicts)
@@ -160,6 +164,19 @@ class Repairs:
     def _separate_children(self, decided: list[RowId]) -> dict[RowId, list[LocalChange]]:
         changes = rival_children.separate(self._workspace, (row for row in decided if row not in self.shared))
         self.shared.update(changes)
+        return changes
+
+    def _show_whole_parts(self, decided: list[RowId]) -> dict[RowId, list[LocalChange]]:
+        """Return the changes that leave contested parents with one version of their parts."""
+        workspace = self._workspace
+        if not (any(each.app.part_of for each in workspace.tables.values()) and may_write(workspace.context)):
+            return {}
+        lost = LostParts(workspace, decided, self._before)
+        # These deletes have read nothing, so each row stays listed with its values.
+        changes = {row: [workspace.tables[row.table_no].change(key_of(row.key), None)] for row in lost.extra}
+        changes |= {row: self._restore_if_known(row) for row in lost.missing}
+        changes = {row: each for row, each in changes.items() if each and row not in self._repaired}
+        self._repaired.update(changes)
         return changes
 
     def _move(self, verdicts: Mapping[RowId, Verdict]) -> dict[RowId, list[LocalChange]]:

@@ -72,8 +72,9 @@ class Unsigned(msgspec.Struct, array_like=True):
     new_key: bytes | None = None  # for a delete that was a key change: the row that continues this one
     was_postponed: bool = False  # an earlier part of this change was postponed, so checkouts have run without the row
     cleared: list[str] = []  # null cells without a base value, which the application may have cleared
-    may_be_other_row: bool = False  # so even unchanged cells are signed, and any concurrent edit is a conflict
+    signs_all: bool = False  # even the unchanged cells in `written`, so that any concurrent edit is a conflict
     parents: dict[str, MeantParent] = {}  # by reference cell, once the change has been deferred
+    part_lists: dict[str, bytes] = {}  # the cells to sign because the row's parts have changed
 
     @property
     def migrated(self) -> set[str]:
