@@ -5,8 +5,9 @@ import asyncio
 import pytest
 
 from sim.apps.disruptions import send_bundle
+from sim.chance import Chance
 from sim.identity import actions
-from sim.identity.histories import apart
+from sim.identity.histories import apart, paired
 from sim.identity.log import Intent
 from sim.identity.run import play
 from sim.identity.schema import Schema
@@ -178,3 +179,19 @@ def test_a_cell_that_is_cleared_just_after_an_unproven_rename_does_not_return_si
         await mesh.execute(b, "UPDATE lists SET remark = NULL")
 
     assert play(history, schema=Schema(migrations=(("rebuild", "lists"), ("rename", "lists")))).findings == []
+
+
+def test_a_device_that_lost_its_record_of_a_rename_still_carries_its_own_values_over():
+    async def history(mesh):
+        a, b = await paired(mesh, "INSERT INTO lists (tag, note) VALUES (101, 'first')")
+        await actions.migrate(mesh, a, None)
+        await asyncio.sleep(5)
+        await mesh.execute(b, "INSERT INTO lists (tag, note) VALUES (102, 'second')")
+        await asyncio.sleep(3)
+        await b.stop()
+        for _ in range(2):
+            await actions.migrate(mesh, b, None)
+        await mesh.execute(b, "DELETE FROM lists WHERE tag = 102")  # without a note, so the row returns
+        await actions.rebuild(mesh, b, Chance(0, "rebuild"))
+
+    assert play(history, schema=Schema(migrations=(("rename", "lists"), ("rebuild", "lists")))).findings == []

@@ -21,7 +21,7 @@ parts that only a losing version has (`lost_parts.py`).
 """
 
 from collections.abc import Iterator, Mapping
-from functools import cached_property
+from functools import cache, cached_property
 from itertools import pairwise
 
 from meshnode.app_files.adoption.authoring import merged_rows
@@ -87,6 +87,8 @@ class Repairs:
         self._made_valid: set[RowId] = set()  # apart from those, because another repair may leave a row invalid
         self._changes: dict[RowId, list[LocalChange]] = {}
         self._followed: set[tuple[RowId, str]] = set()  # by row and reference; keys can be swapped, so only once
+        # Members' renames count too, because a rebuilt store has forgotten this file's.
+        self._renames = cache(lambda table_no: workspace.known_renames(workspace.tables[table_no]))
 
     def find(self, decided: list[RowId]) -> dict[RowId, list[LocalChange]]:
         """Return the next changes to sign, by row, given the rows that have been decided since the last call."""
@@ -436,7 +438,7 @@ class Repairs:
     def _finish_rename(self, row: RowId) -> None:
         """Write this device's values under their columns' new names, in a row that the migration did not see."""
         workspace, table = self._workspace, self._workspace.tables[row.table_no]
-        renamed = workspace.bindings[table.no].renamed
+        renamed = self._renames(table.no)
         stored = store_rows.load(workspace.tx, table, row.key) if renamed and row not in self._repaired else None
         if stored is None or not stored.whole or row in self._changes or not may_write(workspace.context):
             return
