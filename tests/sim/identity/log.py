@@ -183,6 +183,12 @@ class Log:
         for write in self.writes:
             if write.device in self._destroyed and write.syncs == self.syncs:
                 write.is_required &= any(write.cell in file.cells for file in surviving)
+        # Without the events of a key change, the row under its new key is a new row.
+        moves = ((tag, each) for tag, placed in self._placed.items() for each in placed[1:] if each[2] != placed[0][2])
+        for tag, (by, syncs, place) in moves:
+            if by == device and syncs == self.syncs:
+                shown = (file for file in surviving if file.tag_at(place) == tag)
+                self.record_possible_writes(device, {cell for file in shown for cell in file.cells_at(place)})
 
     def record_sync(self, devices: Iterable[str]) -> None:
         self.syncs += 1

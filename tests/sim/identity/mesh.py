@@ -39,6 +39,7 @@ class Mesh(Cluster):
         self.may_lack_proof: set[Device] = set()  # of a rename: each has lost its triggers or its store at some time
         self.ever_shown = defaultdict[Device, set[int]](set)  # the tags that each device's file has had
         self.migrated_to = 0  # the latest version that a file has had, even if it was put back since
+        self._just_renamed: set[Device] = set()  # a column, since the last sync
         self._judged: set[str] = set()  # the conflicts that have been counted
         sandbox.on_written = self._on_written
 
@@ -89,6 +90,8 @@ class Mesh(Cluster):
         db.executescript(script := self.schema.migration(db))
         if "DROP TABLE" in script:
             self.may_lack_proof.add(device)
+        if "RENAME note" in script:
+            self._just_renamed.add(device)
         self.migrated_to = max(self.migrated_to, version_of(db))
         self.did(device, "migrates", script.split("; ")[1][:50])
 
@@ -157,6 +160,8 @@ class Mesh(Cluster):
         if intent.unseen or intent.meant:  # only this device lists a write under a stale id
             self.sole_listers.add(device)
         self.memory.gone.update(before.copies - after.copies)
+        if device in self._just_renamed and any(x.column == "note" and x.value for x in before.cells - after.cells):
+            self.may_lack_proof.add(device)  # read with the migration, that looks like a conversion
         if device.is_released:
             self._record_unwatched(device, before, after)
         self._record_in_plain_file(before, after)
@@ -280,6 +285,7 @@ class Mesh(Cluster):
         self.log.record_sync(each.name for each in self.members)
         everywhere = set.intersection(*({each.id for each in listed[device]} for device in listed))
         self.sole_listers = {device for device in listed if any(each.id not in everywhere for each in listed[device])}
+        self._just_renamed.clear()
         self.synced_ms = self.now_ms
 
     def stop_if_failed(self) -> None:
