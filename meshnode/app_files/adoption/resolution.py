@@ -4,7 +4,7 @@ A hidden row is its conflict's *first* side.
 """
 
 from meshnode.app_files.adoption.authoring import cycles, merged_rows
-from meshnode.app_files.adoption.authoring.parts import shown_parts
+from meshnode.app_files.adoption.authoring.parts import amounts, has_had_other_parent, shown_parts
 from meshnode.app_files.adoption.authoring.row_changes import create_row
 from meshnode.app_files.adoption.authoring.user_views import unseen_by_user
 from meshnode.app_files.adoption.repairing import moves, repairs
@@ -48,12 +48,14 @@ from meshnode.store.tables.queries import key_of
 __all__ = [
     "MissingValuesError",
     "PlannedRow",
+    "amounts",
     "changes_for",
     "close",
     "dropped_values",
     "fails_checks",
     "forecast",
     "free_values",
+    "has_had_other_parent",
     "is_independent",
     "keep_former_values",
     "last_valid_version",
@@ -65,6 +67,7 @@ __all__ = [
     "require_migrated",
     "restore_parents",
     "restore_row",
+    "rewrite",
     "share_choice",
     "shown_parts",
     "sign_now",
@@ -255,11 +258,22 @@ def write_version(
     # Writing an `unconverted` one confirms it.
     names = {*differing(cells, stored.values, cells), *(base.outdated + base.unconverted if base and confirms else ())}
     names.update(differing(cells, workspace.current_values(table, stored, base), cells))  # such as null over a default
-    changed = {name: value for name, value in cells.items() if name in names}
+    is_version = not cells.keys().isdisjoint(table.app.part_lists)  # the other side may be chosen elsewhere
+    changed = {name: value for name, value in cells.items() if name in names or is_version}
     writes = [(stored.values, changed)]
     for _, duplicate in base_rows.rows_with(workspace.tx, *row, Role.DUPLICATE):  # so that they stay one row
         writes.append((duplicate.values, merged_rows.shared_cells(table.app, duplicate, changed)))
     return [table.change(key, part) for key, each in writes for part in limits.payloads(each, len(row.key)) if part]
+
+
+def rewrite(workspace: Workspace, row: RowId, cells: Values) -> list[LocalChange]:
+    """Return the changes that give a row these cells, and write all its others too."""
+    table = workspace.tables[row.table_no]
+    if (stored := store_rows.load(workspace.tx, table, row.key)) is None or not stored.whole:
+        return write_version(workspace, row, cells)
+    current = workspace.listed_row(table, {}) | workspace.current_values(table, stored, None)
+    whole = moves.cells_of(table, current | _in_present_columns(workspace, table, cells))
+    return [table.change(stored.values, part) for part in limits.payloads(whole, len(row.key))]
 
 
 def _in_present_columns(workspace: Workspace, table: BoundTable, cells: Values) -> Values:

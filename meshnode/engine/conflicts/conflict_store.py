@@ -186,9 +186,9 @@ def about_rows(tx: Queryable) -> list[Conflict]:
     return select(tx, f"{_OPEN} AND column_name IS NULL")
 
 
-def about_part_lists(tx: Queryable) -> list[Conflict]:
-    """Return the listed, open conflicts between versions of a row's parts."""
-    return select(tx, f"{_OPEN} AND column_name GLOB ? ORDER BY recorded_ms, no", f"{PART_LIST}*")
+def about_part_lists(tx: Queryable, *, only_open: bool = True) -> list[Conflict]:
+    """Return the conflicts between versions of a row's parts."""
+    return select(tx, f"{_OPEN if only_open else 1} AND column_name GLOB ? ORDER BY recorded_ms, no", f"{PART_LIST}*")
 
 
 def open_ranks(tx: Queryable) -> list[tuple[bytes, int, Rank, Rank]]:

@@ -22,8 +22,9 @@ from meshnode.model.blobs import reference_in
 from meshnode.model.conflict import Kind, Side, Status
 from meshnode.model.formatting import key_text, pluralize, quoted
 from meshnode.model.tokens import without_internal
-from meshnode.review.conflicts import counting, moved_edits, part_versions, resolution
+from meshnode.review.conflicts import counting, moved_edits, resolution
 from meshnode.review.conflicts.causes import DELETED, Group
+from meshnode.review.conflicts.part_versions import PartVersion
 from meshnode.review.conflicts.plans import Pick, Plan, Scope, dismiss, shown_descendants
 from meshnode.review.conflicts.sides import Candidate, candidates, card_sides, clashing_columns, is_gone
 from meshnode.review.conflicts.value_display import brief
@@ -300,7 +301,7 @@ class Card:
 
     def _consequences(self, plan: Plan) -> Iterator[str]:
         """Say what a plan does to rows that the choice does not mention."""
-        if self._lead.kind in (Kind.CELL, Kind.DELETE, Kind.ORPHAN) and not self._lead.is_part_list:
+        if self._lead.kind in (Kind.CELL, Kind.DELETE, Kind.ORPHAN):
             yield from self._further_writes(plan)
         if plan.side_effects is not None and (workspace := self._scope.workspace):
             # The choices between two rows with one unique value say what becomes of the shown one and its children.
@@ -313,6 +314,8 @@ class Card:
             yield "Also keeps the other edits that are later, or do not overlap this version. The rest are lost whole."
         # A choice about a cell does not say that it may restore the row. The others name all of the group's rows.
         mentioned = set() if kind is Kind.CELL else {self._group.row, *(each.row for each in self._group.entries)}
+        if self._lead.is_part_list:
+            mentioned = {self._group.row, *self._causes.listed_parts(self._lead)}
         if restored := [row for row in plan.restored if row not in mentioned]:
             yield f"Also restores {'' if kind is Kind.CELL else 'what was deleted with it: '}{phrases(restored)}."
         # A preview skips expensive searches for children, so it cannot name them.
@@ -390,7 +393,7 @@ class Card:
         """Offer each version of a row's parts as a whole, and the present parts if they are neither."""
         column, lists, options = self._lead.column or "", self._group.described, []
         for each in candidates(self._causes, self._group):
-            is_shown = each.shown and not self._has_other_parts(each)
+            is_shown = each.shown and self._shows_parts(each)
             label = f"{'Keep' if is_shown else 'Use'} {each.owner} version"
             effect = f"Gives {self._phrase} exactly {each.owner} {self._column}, on every device."
             rest = [entry for entry in lists if entry is not each.entry]
@@ -401,12 +404,11 @@ class Card:
             effect = f"Leaves the {self._column} as they are now, on every device."
             yield Option("keep", "Keep what is shown", effect, picks, lists[1:], is_current=True)
 
-    def _has_other_parts(self, version: Candidate) -> bool:
-        """Return whether choosing a version may change a part. The API writes parts without their list."""
+    def _shows_parts(self, version: Candidate) -> bool:
         workspace = self._scope.workspace
         with suppress(UsageError):
-            return workspace is None or bool(part_versions.changes_for(workspace, version.entry, version.side.rank))
-        return True
+            return workspace is not None and PartVersion(workspace, version.entry, version.side.rank).is_shown()
+        return False
 
     def _for_delete(self) -> Iterator[Option]:
         """Offer to keep the row with everything that depends on it, or to delete all that."""

@@ -134,29 +134,38 @@ class Causes:
         return cause
 
     def deciding_list(self, entry: Conflict) -> Conflict | None:
-        """Return the conflict about a list of parts, if this one lies between the versions that it offers."""
-        lists = self._part_lists.get(entry.row, []) if entry.between_events and entry.is_undecided else []
+        """Return the conflict about a list of parts, if choosing one of its versions decides this one too."""
+        if not (self._part_lists and entry.is_undecided) or entry.is_part_list:
+            return None
+        if (top := self.missing_root(entry)) != entry.row:  # it lies below a part that a version has deleted
+            return next((each for each in self._part_lists.get(top, ()) if each.row != top), None)
+        is_amount = entry.column and all(isinstance(each.value, int | float | None) for each in entry.sides)
+        lists = [each for each in self._part_lists.get(entry.row, ()) if is_amount or each.row != entry.row]
         versions = [side.rank for each in lists for side in each.sides]
-        writes = (side.rank for side in entry.sides if entry.column or side.is_write)
-        is_between = lists and all(any(part_lists.is_in_version(each, x) for x in versions) for each in writes)
-        return lists[0] if is_between else None
+        # Restoring a part repeats its values outside a version, and a count then conflicts with itself.
+        writes = [side.rank for side in entry.sides if entry.column or side.is_write]
+        found = [any(part_lists.is_in_version(each, version) for version in versions) for each in writes]
+        is_repeat = any(found) and entry.ours.value == entry.theirs.value
+        return lists[0] if lists and entry.between_events and (all(found) or is_repeat) else None
 
     def decided_by_list(self, entry: Conflict) -> list[Conflict]:
-        """Return the open conflicts of the parts that choosing one of a list's versions decides."""
-        found = (each for row in self._listed_parts(entry) for each in conflict_store.of_row(self.tx, row))
-        return [each for each in found if self.cause(each) == self.cause(entry)]
+        """Return the other open conflicts that choosing one of a list's versions decides."""
+        of_rows = (x for row in (entry.row, *self.listed_parts(entry)) for x in conflict_store.of_row(self.tx, row))
+        found = {each.id: each for each in (*of_rows, *conflict_store.about_rows(self.tx))}
+        return [each for each in found.values() if not each.is_part_list and self.cause(each) == self.cause(entry)]
 
-    def _listed_parts(self, entry: Conflict) -> list[RowId]:
+    def listed_parts(self, entry: Conflict) -> list[RowId]:
+        """Return the rows that any version of a contested list has."""
         lists = (each for each in conflict_store.of_row(self.tx, entry.row) if each.column == entry.column)
         ranks = dict.fromkeys(side.rank for each in (entry, *lists) for side in each.sides)
         return sorted({row for rank in ranks for row in part_lists.rows_in(self.tx, entry.column or "", rank)})
 
     @cached_property
     def _part_lists(self) -> dict[RowId, list[Conflict]]:
-        """The open conflicts about a list of parts, by each row that one of that list's versions has."""
+        """The open conflicts about a list of parts, by their parent and by each row that one of the versions has."""
         found = defaultdict(list)
         for entry in conflict_store.about_part_lists(self.tx):
-            for row in self._listed_parts(entry):
+            for row in (entry.row, *self.listed_parts(entry)):
                 found[row].append(entry)
         return dict(found)
 
@@ -281,12 +290,15 @@ class Causes:
         root = self.root(first)
         if hiding := self.hiding_cause(first):
             members[hiding.id] = hiding  # it may be closed, and still hides the children
-        entries = sorted(members.values(), key=lambda each: (each.row != root, each.row, each.write.rank))
+        entries = sorted(members.values(), key=lambda x: (x.row != root, not x.is_part_list, x.row, x.write.rank))
         return Group(root, entries)
 
     def root(self, entry: Conflict) -> RowId:
+        """Return the row in which a conflict's cause lies."""
+        return self.missing_root(self.deciding_list(entry) or entry)
+
+    def missing_root(self, entry: Conflict) -> RowId:
         """Return the topmost of the missing ancestors that explain a conflict, or else its own row."""
-        entry = self.deciding_list(entry) or entry
         path = [entry.row]
         if entry.kind not in (Kind.DELETE, Kind.ORPHAN) or not entry.is_undecided or entry.detail.is_rival_child:
             return entry.row

@@ -182,9 +182,10 @@ def _views(tx: Tx, membership: Membership, found: list[Conflict]) -> list[Confli
             views[at] = _without_columns(views[at], copies)
         if each.is_part_list:
             views[at] = _with_parts_as_text(causes, each, views[at])
+    summaries = (causes.summary(causes.deciding_list(each) or each) for each in found)
     return [
-        replace(view, row_name=causes.name(entry.row), summary=causes.summary(entry), group=card_id)
-        for view, entry, card_id in zip(views, found, grouping.card_ids(causes, found), strict=True)
+        replace(view, row_name=causes.name(entry.row), summary=summary, group=card_id)
+        for view, entry, summary, card_id in zip(views, found, summaries, grouping.card_ids(causes, found), strict=True)
     ]
 
 

@@ -20,7 +20,16 @@ def describe(causes: Causes, entry: Conflict, ranks: Sequence[Rank]) -> list[str
     names = dict.fromkeys(name for cells in every for name in without_internal(cells))
     varying = [name for name in names if not all(same_value(x.get(name), every[0].get(name)) for x in every)]
     lines = ([_line(causes, row, cells, varying) for row, cells in version.items()] for version in versions)
-    return ["\n".join(sorted(each)) or "none" for each in lines]
+    parents = [without_internal(part_lists.cells_in_version(causes.tx, entry.row, rank) or {}) for rank in ranks]
+    totals = (_totals(causes, entry.row, each, parents) for each in parents)
+    return ["\n".join([*(each or ["none"]), *more]) for each, more in zip(lines, totals, strict=True)]
+
+
+def _totals(causes: Causes, parent: RowId, cells: Values, versions: Sequence[Values]) -> Iterator[str]:
+    """Yield a line for each of the parent's numbers in which the versions differ."""
+    for name, value in cells.items():
+        if isinstance(value, int | float) and any(each.get(name, value) != value for each in versions):
+            yield f"{causes.column(parent, name)} {value}"
 
 
 def _parts(causes: Causes, entry: Conflict, rank: Rank) -> Iterator[tuple[RowId, Values]]:

@@ -55,11 +55,12 @@ from meshnode.model.conflict import SITE_OF_RANK, Kind, Side, Status, same_value
 from meshnode.model.event import Event
 from meshnode.model.hlc import CLOCK_BYTES, Rank
 from meshnode.model.tokens import before_token, is_reference_of
-from meshnode.review.conflicts import moved_edits, part_versions, resolution, reused_keys, ruled_cell, versions
+from meshnode.review.conflicts import moved_edits, resolution, reused_keys, ruled_cell, versions
 from meshnode.review.conflicts.causes import Causes
+from meshnode.review.conflicts.part_versions import PartVersion, of_replaced_versions
 from meshnode.review.conflicts.side_effects import SideEffects
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import queries, row_heads, row_states
+from meshnode.store.tables import part_lists, queries, row_heads, row_states
 from meshnode.store.tables.counted_columns import CountedColumns
 from meshnode.store.tables.pending_rows import RowId
 
@@ -126,11 +127,16 @@ def _for_duplicates(tx: Tx, pick: Pick) -> Iterator[Pick]:
 
 
 def _for_parts(causes: Causes, pick: Pick) -> Iterator[Pick]:
-    """Yield what choosing a version of a row's parts means for their own conflicts."""
+    """Yield what choosing a version of a row's parts means for their own conflicts, and for those below them."""
     entry, choice = pick
-    site = choice.site if isinstance(choice, Side) else None
+    column, site = entry.column or "", choice.site if isinstance(choice, Side) else None
+    rank = choice.rank if isinstance(choice, Side) else max(each.rank for each in entry.sides)
+    wanted = part_lists.rows_in(causes.tx, column, rank)
     for each in causes.decided_by_list(entry):
-        yield Pick(each, each.theirs if each.theirs.site == site else each.ours)
+        if each.kind is Kind.CELL:
+            yield Pick(each, each.theirs if each.theirs.site == site else each.ours)
+        else:
+            yield Pick(each, each.write if causes.missing_root(each) in wanted else each.delete)
 
 
 class Plan:
@@ -153,7 +159,9 @@ class Plan:
         copies, self._duplicates = [each for _, each in pairs], {each.entry.row for pair in pairs for each in pair}
         picks = [*picks, *copies]
         # A version of a row's parts has all their values, so their own conflicts only need closing.
-        self._closed = [each for pick in picks if pick.entry.is_part_list for each in _for_parts(scope.causes, pick)]
+        decided = [each for pick in picks if pick.entry.is_part_list for each in _for_parts(scope.causes, pick)]
+        self._closed = [each for each in decided if scope.causes.missing_root(each.entry) == each.entry.row]
+        picks += [each for each in decided if each not in self._closed]
         self._scope, self._tx, self._picks = scope, scope.causes.tx, picks
         self._ordered: list[LocalChange] = []  # as they are signed; peers recognize a key change by this order
         self._moved: dict[RowId, RowId] = {}  # the present key of each picked row that has got another
@@ -174,7 +182,9 @@ class Plan:
         for pick in picks:
             if pick.entry.row not in self._moved:
                 self._add(self._changes_for(pick))
-            self._add(self._changes_to_parts(pick))
+            if version := self._part_version(pick):
+                self._add(version.changes())
+                self.delete_descendants()
             self._check_version(pick)
             self._check_column(pick)
             self._check_key(pick)
@@ -387,11 +397,11 @@ class Plan:
             return file_resolution.write_version(workspace, entry.row, choice, entry.detail.deleted_row, confirms=True)
         return file_resolution.changes_for(workspace, entry, prefer_first=choice is entry.sides[0])
 
-    def _changes_to_parts(self, pick: Pick) -> list[LocalChange]:
+    def _part_version(self, pick: Pick) -> PartVersion | None:
         (entry, choice), workspace = pick, self._scope.workspace
         if workspace is None or not (entry.is_part_list and isinstance(choice, Side)):
-            return []
-        return part_versions.changes_for(workspace, entry, choice.rank)
+            return None
+        return PartVersion(workspace, entry, choice.rank)
 
     def _discarding_cells(self, row: RowId) -> Values | None:
         """Return what a chosen delete writes if its key has a new row, which must stay. Otherwise return None."""
@@ -417,6 +427,8 @@ class Plan:
                     chosen |= entry.detail.parent_cells[entry.sides.index(choice)]
             if chosen is None:
                 return None
+            if version := self._part_version(Pick(entry, choice)):
+                chosen = chosen | version.amounts
             lost = self._lost_columns(Pick(entry, choice))
             chosen = {name: cell for name, cell in chosen.items() if not (name in lost or is_reference_of(name, lost))}
             cells = chosen | self._under_rule(entry, choice, chosen) | cells
@@ -512,7 +524,7 @@ class Plan:
                 )
         deletes = [(row, rank) for row in self.restored if (rank := self._tombstone(row))]
         # If the chosen edit has won already, its row needs no restoring, but the delete may have removed its children.
-        kept = (entry for entry, choice in self._picks if entry.kind is Kind.DELETE and choice is entry.write)
+        kept = (x for x, choice in (*self._picks, *self._closed) if x.kind is Kind.DELETE and choice is x.write)
         deletes += [(entry.row, entry.delete.rank) for entry in kept if entry.row not in self._moved]
         # A device deletes a row again to sign a value that lost to its delete, so search its earlier deletes too.
         deletes = [(row, each) for row, rank in deletes for each in family.repeated_deletes(row, rank)]
@@ -520,7 +532,8 @@ class Plan:
         waiting = [row for row in children if row not in self.changes and self._is_gone(workspace, row)]
         # A device that kept the parent may have deleted a child on purpose.
         deleters = {rank[SITE_OF_RANK] for _, rank in deletes}.union(*(_deleters(workspace, x) for x, _ in deletes))
-        waiting = [row for row in waiting if _deleters(workspace, row) <= deleters]
+        replaced = of_replaced_versions(workspace, waiting, self.restored, family.last_values)
+        waiting = [row for row in waiting if _deleters(workspace, row) <= deleters and row not in replaced]
         # A child with two parents may have to wait for the second.
         while waiting:
             unrestored = [row for row in waiting if not self._restore_child(workspace, row)]

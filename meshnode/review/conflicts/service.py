@@ -71,10 +71,11 @@ class ConflictService:
 
         def find(context: Context, tx: Tx) -> tuple[Conflict, bytes | Values, bool]:
             """Return the conflict, the chosen site or cells, and whether an adopted file must carry that out."""
-            entry = _find_conflict(tx, named.id.hex())
+            causes = Causes(tx, context.membership)
+            entry = _find_deciding(causes, named.id)
             sites = _sites(tx, context.membership, entry)
             choice = own_cells(entry, value) if prefer is None else find_site(prefer, sites)
-            return entry, choice, needs_file(context, tx, _pick(Causes(tx, context.membership), entry, choice))
+            return entry, choice, needs_file(context, tx, _pick(causes, entry, choice))
 
         entry, choice, in_file = await self._runtime.storage.transact(find)
         if in_file:
@@ -292,10 +293,16 @@ def _reloaded(tx: Tx, groups: Sequence[Group]) -> list[Group]:
 
 def _resolve(scope: Scope, conflict_id: bytes, choice: bytes | Values) -> Event | None:
     """Resolve one conflict with a site's side or the user's own cells, and return the last event that it signs."""
-    entry = _find_conflict(scope.causes.tx, conflict_id.hex())
+    entry = _find_deciding(scope.causes, conflict_id)
     event = Plan(scope, [_pick(scope.causes, entry, choice)]).carry_out()
     _end_undo(scope.context, entry.row)
     return event
+
+
+def _find_deciding(causes: Causes, conflict_id: bytes) -> Conflict:
+    """Return a conflict, or the one about its row's version, because parts are decided only as a whole."""
+    entry = _find_conflict(causes.tx, conflict_id.hex())
+    return causes.deciding_list(entry) or entry
 
 
 def _pick(causes: Causes, entry: Conflict, choice: bytes | Values) -> Pick:

@@ -28,6 +28,7 @@ from msgspec.structs import replace
 from meshnode.api.views.common import Key, Values
 from meshnode.api.views.history import RevertedRow
 from meshnode.app_files.adoption.rows import base_of
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import BusyError, UsageError
 from meshnode.merge.rows import RowState, merge_events
@@ -60,6 +61,7 @@ CHANGED_SINCE: Final = "it changed after the preview"
 _REMAINDER: Final = "it was only the remainder of an edit to a deleted row"
 _EDITED_BY_OTHERS: Final = "that device created it, and another has edited it since"
 _CHANGED_AGAIN: Final = "it has changed again since; undo the later change first"
+_CONTESTED: Final = "another device changed these rows at the same time; decide that conflict, or edit them"
 _OTHER_ORIGIN: Final = "only the device that its key names can change it"
 _HIDDEN: Final = "the adopted file does not show it, and another row has had its id"
 _MIGRATED: Final = "a migration has changed its columns since"
@@ -329,6 +331,11 @@ class UndoPlan(RevertPlan):
             ranks.setdefault(event.key_bytes, []).append(event.rank)
         return ranks
 
+    @cached_property
+    def _has_contested_parts(self) -> bool:
+        lists = conflict_store.about_part_lists(self.history.tx, only_open=False)
+        return any(self._transaction.has_rank(side.rank) for each in lists for side in each.sides)
+
     def _cutoff_of(self, key_bytes: bytes) -> Cutoff:
         """Select the row's events from the transaction's first write to it onward."""
         first = min(self._ranks[key_bytes])
@@ -338,6 +345,8 @@ class UndoPlan(RevertPlan):
         """Return the write that undoes only this transaction, with an obstacle if a later change overlaps it."""
         if self._previewed is not None and past.last_position > self._previewed:  # nobody has agreed to undo a part
             raise UsageError("a row of that transaction has changed since the preview: preview the undo again")
+        if self._has_contested_parts:  # the rows that it replaced are part of another device's version too
+            return _Write("update", obstacle=_CONTESTED)
         if merged.problems:
             return _Write("update", obstacle=_MERGED.format(min(merged.problems.values())))
         if (full_revert := super()._plan_write(state, current, past, merged)) is None:

@@ -1,10 +1,12 @@
 """Treat the rows that a profile makes parts of their parent as one value.
 
-If the application changes a part, all its siblings are signed again, and so is their list in the parent
-(`store/tables/part_lists.py`). The later of two concurrent versions thus overwrites the rows that both have, and brings
-back those that only the earlier one deleted. `repairing/lost_parts.py` removes those that only the earlier one
+If the application changes a part, all its siblings are signed again, and so are the parent's numbers and its list of
+them (`store/tables/part_lists.py`). The later of two concurrent versions thus overwrites the rows that both have, and
+brings back those that only the earlier one deleted. `repairing/lost_parts.py` removes those that only the earlier one
 inserted. Every step leaves a conflict, and `review/conflicts/part_versions.py` decides those together.
 """
+
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
@@ -12,16 +14,17 @@ from meshnode.app_files.adoption.state import base_rows
 from meshnode.app_files.adoption.state.base_rows import Action, BaseRow, Role, Unsigned
 from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.workspace import Workspace
-from meshnode.app_files.sqlite.tables import Reference
+from meshnode.app_files.sqlite.tables import Reference, Values
 from meshnode.model.tokens import part_list_name
-from meshnode.store.tables import part_lists
+from meshnode.store.tables import part_lists, whole_rows
 from meshnode.store.tables.adopted_files import Queue
+from meshnode.store.tables.affinity import Affinity
 from meshnode.store.tables.pending_rows import RowId
 
 
 def queue_whole_versions(workspace: Workspace) -> None:
     """Add the siblings and the parent of each captured part to the rows that await signing."""
-    for table in workspace.tables.values():
+    for table in reversed(workspace.tables.values()):  # children first, since a parent may be a part too
         if (reference := table.app.part_of) is None:
             continue
         parent_no = workspace.parent_table(reference).no
@@ -49,23 +52,38 @@ def _queue_version(workspace: Workspace, table: BoundTable, row: RowId, parent: 
     parts = shown_parts(workspace, table, parent)
     values = {key: {name: base.mesh_row.get(name) for name in table.app.columns} for (_, key), base in parts.items()}
     listed = {part_list_name(table.app.name): part_lists.encode(table.schema, table.name, values)}
-    earlier = parent.unsigned or Unsigned(Action.UPDATE)
-    changes = [(each, base, replace(base, unsigned=_in_full(table, base))) for each, base in parts.items()]
+    changes = [(each, base, _signing(base, table.app.columns)) for each, base in parts.items()]
     base_rows.replace_all(workspace.tx, changes)
-    if (current := base_rows.get(workspace.tx, row)) is not None:  # it may be one of its own parts
-        unsigned = replace(current.unsigned or earlier, part_lists=earlier.part_lists | listed)
-        base_rows.replace(workspace.tx, row, current, replace(current, unsigned=unsigned))
+    current = base_rows.get(workspace.tx, row) or parent  # it may be one of its own parts
+    signing = _signing(current, amounts(workspace, workspace.tables[row.table_no], current.mesh_row), listed)
+    base_rows.replace(workspace.tx, row, current, signing)
     workspace.enqueue_all((each, Queue.WRITTEN, at_ms) for each in (*parts, row))
 
 
-def _in_full(table: BoundTable, base: BaseRow) -> Unsigned:
-    """Return a part's captured change, extended to every cell."""
+def _signing(base: BaseRow, columns: Iterable[str], lists: dict[str, bytes] | None = None) -> BaseRow:
+    """Return a base whose captured change also signs these columns, and these lists of its parts."""
     unsigned = base.unsigned or Unsigned(Action.UPDATE)
-    if unsigned.action is not Action.UPDATE:
-        return unsigned
-    # Signing a value that a migration has written or missed would pass it off as a user's.
-    left_out = {*unsigned.unproven, *base.unconverted, *base.outdated}.difference(unsigned.written)
-    return replace(unsigned, written=[name for name in table.app.columns if name not in left_out], signs_all=True)
+    if unsigned.action is Action.UPDATE:
+        # Signing a value that a migration has written or missed would pass it off as a user's.
+        left_out = {*unsigned.written, *unsigned.unproven, *base.unconverted, *base.outdated}
+        written = [*unsigned.written, *(name for name in columns if name not in left_out)]
+        unsigned = replace(unsigned, written=written, signs_all=True)
+    return replace(base, unsigned=replace(unsigned, part_lists=unsigned.part_lists | (lists or {})))
+
+
+def amounts(workspace: Workspace, table: BoundTable, row: Values) -> Values:
+    """Return a parent's numbers. They may be totals of its parts, so they belong to each version of those."""
+    others = {*table.app.related, *workspace.merge_rules(table)}
+    cells = {name: row.get(name) for name in table.app.columns if name not in others}
+    numeric = {name for name, each in table.app.columns.items() if each.affinity in (Affinity.INTEGER, Affinity.REAL)}
+    return {name: x for name, x in cells.items() if isinstance(x, int | float) or (x is None and name in numeric)}
+
+
+def has_had_other_parent(workspace: Workspace, row: RowId) -> bool:
+    """Return whether a part has been moved. A version that lacks it may only have missed that, so it must stay."""
+    reference = workspace.tables[row.table_no].app.part_of
+    writes = (each.columns or {} for each in whole_rows.history(workspace.tx, *row))
+    return reference is not None and len({claim for each in writes if (claim := reference.claim(each))}) > 1
 
 
 def shown_parts(workspace: Workspace, table: BoundTable, parent: BaseRow) -> dict[RowId, BaseRow]:

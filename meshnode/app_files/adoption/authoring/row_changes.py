@@ -211,7 +211,7 @@ def _edit(change: CapturedChange, unsigned: Unsigned, stored: StoreRow, parents:
     values.update(payload)
     if payload:
         _add_edits(change, values, payload)
-    elif unsigned.signs_all and not table.app.columns:  # the key is all that there is to write
+    elif unsigned.signs_all and table.app.part_of:  # the key is all that there is to write
         change.decision.changes.append(table.change(values, {}))
     after = _set_next_base(change, unsigned, values, decided)
     if _may_skip_checkout(change, after, payload, parents):

@@ -172,7 +172,8 @@ def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, m
     if not may_sign and unsigned.action is Action.UPDATE:  # setting a value back withdraws a reader's edit
         unsigned = replace(unsigned, written=differing(base.mesh_row, base.values, unsigned.written))
     # A parent's parts must all win or all lose, so each counts as later than whatever the store has.
-    compared_ms = max(at_ms, workspace.context.clock.physical) if table.app.part_of else at_ms
+    is_in_version = table.app.part_of or unsigned.part_lists
+    compared_ms = max(at_ms, workspace.context.clock.physical) if is_in_version else at_ms
     change = CapturedChange(workspace, row, base, stored, compared_ms, page.duplicates)
     decision = row_changes.decide(change, unsigned, page.parents.find)
     # If no column was written, dropping the change loses nothing.

@@ -6,6 +6,7 @@ signed a still later version, which has the row too. That author brings it back.
 
 from collections.abc import Iterable, Iterator, Mapping
 
+from meshnode.app_files.adoption.authoring.parts import has_had_other_parent
 from meshnode.app_files.adoption.state import base_rows, store_rows
 from meshnode.app_files.adoption.state.base_rows import BaseRow
 from meshnode.app_files.adoption.state.workspace import Workspace
@@ -55,9 +56,10 @@ class LostParts:
             self.missing += [row for row in wanted if self._is_deleted_unseen(row, winner)]
 
     def _is_left_by(self, row: RowId, version: Rank) -> bool:
-        """Return whether a row exists, and nobody has written it since a version."""
+        """Return whether a version has inserted a row, and nobody has written it since."""
         state = row_states.get(self._workspace.tx, *row)
-        return bool(state and state.exists and state.upsert and part_lists.is_in_version(state.upsert, version))
+        is_unchanged = state and state.exists and state.upsert and part_lists.is_in_version(state.upsert, version)
+        return bool(is_unchanged) and not has_had_other_parent(self._workspace, row)
 
     def _is_deleted_unseen(self, row: RowId, version: Rank) -> bool:
         """Return whether a row was deleted by a device that had not seen a version's write to it."""

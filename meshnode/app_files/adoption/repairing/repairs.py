@@ -362,8 +362,8 @@ class Repairs:
             if key is None or parent is None or parent.whole or parent.state.tombstone is None:
                 continue  # it is hidden or has not arrived, rather than deleted
             tombstone, parent_row = parent.state.tombstone, RowId(table.no, key)
-            if parent_row in self._repaired or parent_row in self._changes:
-                continue
+            if parent_row in self._repaired or parent_row in self._changes or table.app.part_of:
+                continue  # one part must not return to a version that lacks it
             if tombstone[SITE_OF_RANK] == site or not self._wrote_reference(row, reference):
                 continue  # a device repairs only its own references, and never undoes its own delete
             if self._was_restored(parent_row, self._rank_of(row, reference)):

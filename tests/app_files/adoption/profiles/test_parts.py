@@ -15,7 +15,7 @@ from meshnode.testing import BlockingLocalMesh
 
 pytestmark = pytest.mark.slow
 
-BILLS = "CREATE TABLE bills (id INTEGER PRIMARY KEY, title)"
+BILLS = "CREATE TABLE bills (id INTEGER PRIMARY KEY, title, total)"
 BILL = "bill INTEGER NOT NULL REFERENCES bills ON DELETE CASCADE"
 SHARES = {
     "numbered": f"CREATE TABLE shares (id INTEGER PRIMARY KEY, {BILL}, person, cents)",
@@ -24,7 +24,7 @@ SHARES = {
 }
 PROFILE = 'tables.shares.part_of = "bill"'
 ROWS = """
-    INSERT INTO bills VALUES (1, 'Dinner'), (2, 'Taxi');
+    INSERT INTO bills VALUES (1, 'Dinner', 0), (2, 'Taxi', 0);
     INSERT INTO shares (bill, person) VALUES (1, 'Ann'), (1, 'Bob'), (2, 'Ann')"""
 PEOPLE = "SELECT person FROM shares WHERE bill = 1 ORDER BY 1"
 ALL = "SELECT bill, person, cents FROM shares ORDER BY 1, 2, 3"
@@ -160,6 +160,70 @@ def test_a_deleted_parent_comes_back_with_the_version_that_was_changed(tmp_path,
     assert (people(members), listed(members)) == (["Ann"], [])
 
 
+def test_keeping_a_deleted_parent_brings_back_one_version(tmp_path):
+    a, b = members = sharing(tmp_path)
+    for device, name in ((a, "Cy"), (b, "Di")):
+        device.do(f"DELETE FROM shares WHERE bill = 1; INSERT INTO shares (bill, person) VALUES (1, '{name}')")
+        device.settle()
+    b.do("DELETE FROM bills WHERE id = 1")
+    sync(*members)
+    assert settle(a, "keep").settled
+    assert (people(members), listed(members)) == (["Cy"], [])
+
+
+def test_the_parents_total_goes_with_its_version(tmp_path):
+    a, b = members = sharing(tmp_path)
+    totals = "SELECT total, (SELECT total(cents) FROM shares WHERE bill = 1) FROM bills WHERE id = 1"
+    a.do("UPDATE shares SET cents = 7 WHERE person = 'Bob'; UPDATE bills SET total = 7 WHERE id = 1")
+    b.do("UPDATE shares SET person = 'Bo' WHERE person = 'Bob'")
+    assert agreed(members, totals) == [(0, 0)]
+    prefer(b, a)
+    assert (agreed(members, totals), listed(members)) == ([(7, 7)], [])
+
+
+@pytest.mark.parametrize("edited", [1, 2], ids=["source", "target"])
+@pytest.mark.parametrize("prefers_mover", [True, False])
+def test_a_moved_part_is_not_lost_with_a_version(tmp_path, edited, prefers_mover):
+    a, b = members = sharing(tmp_path)
+    a.do("UPDATE shares SET bill = 2 WHERE person = 'Bob'")
+    b.do(f"UPDATE shares SET cents = 5 WHERE bill = {edited} AND person = 'Ann'")
+    sync(*members)
+    prefer(a, a if prefers_mover else b)
+    bill = 2 if prefers_mover or edited == 2 else 1
+    assert (agreed(members, "SELECT bill FROM shares WHERE person = 'Bob'"), listed(members)) == ([(bill,)], [])
+
+
+@pytest.mark.parametrize("action", ["ON DELETE CASCADE", ""])
+@pytest.mark.parametrize("chosen", [0, 1])
+def test_the_rows_below_a_part_come_and_go_with_it(tmp_path, action, chosen):
+    tips = f"CREATE TABLE tips (id INTEGER PRIMARY KEY, share NOT NULL REFERENCES shares {action}, text)"
+    rows = f"{ROWS}; INSERT INTO tips (share, text) SELECT id, person FROM shares"
+    a, b = members = with_profile(tmp_path, f"{BILLS}; {SHARES['numbered']}; {tips}", PROFILE, rows)
+    a.do("DELETE FROM tips WHERE text = 'Bob'; DELETE FROM shares WHERE person = 'Bob'")
+    for device, name in ((a, "Cy"), (b, "Di")):
+        device.do(f"INSERT INTO shares (bill, person) VALUES (1, '{name}')")
+        device.do(f"INSERT INTO tips (share, text) SELECT id, person FROM shares WHERE person = '{name}'")
+    shown = "SELECT person, text FROM shares FULL JOIN tips ON share = shares.id ORDER BY 1, 2"
+    version = members[chosen].query(shown)
+    assert people(members) == ["Ann", "Bob", "Di"]
+    prefer(b, members[chosen])
+    assert (agreed(members, shown), listed(members)) == (version, [])
+
+
+def test_opposite_choices_are_two_whole_versions_again(tmp_path):
+    a, b = members = sharing(tmp_path)
+    a.do("UPDATE shares SET cents = 5 WHERE person = 'Bob'; INSERT INTO shares (bill, person) VALUES (1, 'Cy')")
+    b.do("UPDATE shares SET cents = 7 WHERE bill = 1 AND person = 'Ann'")
+    versions = [each.query(ALL) for each in members]
+    sync(*members)
+    for device in members:
+        device.time.now_ms += 10
+        prefer(device, device)
+    assert agreed(members, ALL) == versions[1]
+    prefer(b, a)
+    assert (agreed(members, ALL), listed(members)) == (versions[0], [])
+
+
 def test_a_version_from_before_a_converting_migration_is_refused(tmp_path):
     a, b = members = sharing(tmp_path)
     a.do("UPDATE shares SET cents = 7")
@@ -227,11 +291,11 @@ def test_a_losing_version_is_counted_as_one_card_and_outlasts_compaction(tmp_pat
         a, b = (node.database(tmp_path / f"{number}.db", profile=profile) for number, node in enumerate(mesh))
         for db in (a, b):
             with db.migration():
-                sql(db, BILLS, SHARES["only a key"])
+                sql(db, BILLS, SHARES["natural key"])
         sql(a, *ROWS.split(";"))
         mesh.wait_synced()
         mesh.partition()
-        sql(a, "INSERT INTO shares VALUES (1, 'Cy')")
+        sql(a, "INSERT INTO shares (bill, person) VALUES (1, 'Cy')")
         until(lambda: has_logged(desk, "Cy"))
         sql(b, "DELETE FROM shares WHERE person = 'Bob'")
         mesh.heal()
@@ -242,7 +306,10 @@ def test_a_losing_version_is_counted_as_one_card_and_outlasts_compaction(tmp_pat
         assert (conflict.column, conflict.ours.value) == ("shares", "person “Ann”")
         assert sync_status(lap).conflicts == 1
 
-        lap.resolve_conflict(conflict.id, prefer="desk")
+        with pytest.raises(UsageError, match="another device changed these rows at the same time"):
+            b.undo()
+
+        lap.resolve_conflict(next(each.id for each in lap.conflicts() if each.table == "shares"), prefer="desk")
         mesh.wait_synced()
         assert (sql(a, PEOPLE), desk.conflicts(), lap.conflicts()) == ([("Ann",), ("Bob",), ("Cy",)], [], [])
 
