@@ -153,7 +153,8 @@ class Log:
         """
         busy = {each.cell.tag for each in self.writes if each.syncs == self.syncs and each.device != device}
         for write, seen in list(self._differences(device, before, after)):
-            write.is_required = write.cell in chosen and write.cell.tag not in busy
+            is_value = seen is not None or write.cell.value is not None  # as in an insert, a returning null is none
+            write.is_required = is_value and write.cell in chosen and write.cell.tag not in busy
             self._add(write, seen, before)
             if seen is None:  # a row that comes back keeps its references, even those that read as null for now
                 touched = [*touched, *(each.cell for each in self.behind(write.cell, after) if each.cell != write.cell)]
