@@ -9,8 +9,8 @@ from PySide6.QtCore import Qt
 from PySide6.QtGui import QFont, QTextCharFormat
 from PySide6.QtWidgets import QDialog, QGridLayout, QHBoxLayout, QPlainTextEdit, QVBoxLayout, QWidget
 
-from meshnode import BlockingNode, CardChoice, CardSide, ConflictCard, SettleReceipt
-from meshnode.qt.threads import Worker
+from meshnode import BlockingNode, CardChoice, CardSide, ConflictCard, ConflictView, SettleReceipt
+from meshnode.qt.threads import Worker, keep_while, on_window
 from meshnode.qt.widgets import button, heading, label
 
 _LISTED: Final = 1000  # the most conflicts that one call returns
@@ -41,7 +41,13 @@ class ConflictDialog(QDialog):
         self._page = QVBoxLayout(self)
         self._page.addWidget(self._body, 1)
         self._page.addLayout(last_row)
+        keep_while(self, node.on_conflicts(on_window(self, self._leave_if_decided)))
         self._show_next()
+
+    def _leave_if_decided(self, conflict: ConflictView) -> None:
+        """Go on if another device has decided the card that the user is looking at."""
+        if self.card and self._body.isEnabled() and conflict.id in self.card.conflicts and conflict.status != "open":
+            self._show_next()
 
     def _show_next(self) -> None:
         self._body.setEnabled(False)

@@ -58,10 +58,6 @@ class LoopThread:
         self._thread.start()
 
     @property
-    def closed(self) -> bool:
-        return self._closing
-
-    @property
     def is_ending(self) -> bool:
         """Whether endless waits must end. Once the main thread has ended, they would keep the program from exiting."""
         return self._closing or not threading.main_thread().is_alive()

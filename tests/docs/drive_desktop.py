@@ -136,6 +136,10 @@ def resolve_a_conflict_by_keyboard(desk, lap):
     lap.node.set_online(True)
     until(lambda: status(desk) == "1 conflict to decide" and desk.editor.toPlainText() == lap.editor.toPlainText())
     screenshot(desk, "notes")
+    until(lambda: status(lap) == "1 conflict to decide")
+    press(lap, "Resolve…")
+    on_lap = shown(lap, qt.ConflictDialog)
+    until(lambda: on_lap.card)
     press(desk, "Resolve…")
     dialog = shown(desk, qt.ConflictDialog)
     until(lambda: dialog.card)
@@ -154,7 +158,7 @@ def resolve_a_conflict_by_keyboard(desk, lap):
     QTest.keyClick(focus, Qt.Key.Key_Tab)
     QTest.keyClick(dialog.focusWidget(), Qt.Key.Key_Space)
     both_show(desk, lap, "Buy both", "Call", MARKUP)
-    assert not [each for each in desk.findChildren(qt.ConflictDialog) if each.isVisible()]
+    until(lambda: not any(x.isVisible() for window in (desk, lap) for x in window.findChildren(qt.ConflictDialog)))
 
 
 def show_an_error(window):

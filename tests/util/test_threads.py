@@ -40,5 +40,6 @@ def test_call_ends_when_the_loop_dies():
     loop = LoopThread("dying")
     with pytest.raises(ClosedError):
         loop.call(work)
-    assert loop.closed
+    with pytest.raises(ClosedError):
+        loop.check_open()
     loop.close()
