@@ -269,9 +269,14 @@ def has_repeated_notes(db: sqlite3.Connection, table: AppTable, after: int, unti
 
 
 def statement_sizes(db: sqlite3.Connection, table: AppTable, kind: int, after: int, until: int) -> dict[int, int]:
-    """Return the time of each statement that has several notes of one kind, with their number. They share that time."""
-    sql = f"SELECT at, count(*) FROM {_RANGE} AND tbl = ? AND {_KIND} = ? GROUP BY at HAVING count(*) > 1"  # noqa: S608
-    return {note_ms(at): count for at, count in db.execute(sql, (after, until, table.number, kind))}
+    """Return the time of each statement that has inserted or deleted several rows, with their number.
+
+    Its notes share that time. So may those of several quick statements, but a note of the opposite kind parts them.
+    """
+    opposite = DELETED if kind == INSERTED else INSERTED
+    runs = f"SELECT at, kind, sum({_KIND} = ?) OVER (ORDER BY seq) AS run FROM {_RANGE} AND tbl = ?"  # noqa: S608
+    sql = f"SELECT at, count(*) AS size FROM ({runs}) WHERE {_KIND} = ? GROUP BY at, run HAVING size > 1 ORDER BY size"  # noqa: S608
+    return {note_ms(at): size for at, size in db.execute(sql, (opposite, after, until, table.number, kind))}
 
 
 def noted_rows(db: sqlite3.Connection, table: AppTable, after: int, until: int = NO_END) -> Iterator[FileRow]:

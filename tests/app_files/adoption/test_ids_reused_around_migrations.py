@@ -45,6 +45,19 @@ def test_a_noted_reuse_of_an_id_is_not_taken_for_a_migrations_copy(migration, tm
     assert "whisk is broken" in [each.write.value.get("note") for each in listed(devices)]
 
 
+@pytest.mark.parametrize("rows", [1, 2])
+def test_rows_that_are_replaced_within_one_millisecond_are_not_taken_for_a_refill(rows, tmp_path):
+    devices = a, b = with_profile(tmp_path, SCHEMA, None, f"{ROWS}; DELETE FROM item WHERE id > {rows}")
+    b.do("UPDATE item SET note = 'leaks' WHERE id = 1")
+    replace = "DELETE FROM item WHERE id = {0}; INSERT INTO item (id, name) VALUES ({0}, 'Radio {0}')"
+    same_time = "UPDATE meshnode_notes SET at = (SELECT max(at) FROM meshnode_notes)"
+    writes = f"{replace.format(1)}; {replace.format(rows)}; {same_time}"
+    migrate(a, "ALTER TABLE item ADD due", stopped=True, then=writes)
+    migrate(b, "ALTER TABLE item ADD due")
+    assert agreed(devices, "SELECT note FROM item WHERE name = 'Radio 1'") == [(None,)]
+    assert "leaks" in [each.write.value.get("note") for each in listed(devices) if each.column is None]
+
+
 @pytest.mark.parametrize("edits_first", [True, False])
 @pytest.mark.parametrize("column", ["note", "price"])
 @pytest.mark.parametrize(
