@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from sim.apps.disruptions import send_bundle
+from sim.apps.disruptions import copy_file, send_bundle
 from sim.chance import Chance
 from sim.identity import actions
 from sim.identity.histories import apart, paired
@@ -195,3 +195,20 @@ def test_a_device_that_lost_its_record_of_a_rename_still_carries_its_own_values_
         await actions.rebuild(mesh, b, Chance(0, "rebuild"))
 
     assert play(history, schema=Schema(migrations=(("rename", "lists"), ("rebuild", "lists")))).findings == []
+
+
+def test_a_child_in_a_restored_file_keeps_its_parent_while_it_waits_for_the_migration():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO lists (tag) VALUES (101)")
+        await mesh.execute(a, "INSERT INTO items (id, tag) VALUES (3, 201)")
+        await mesh.execute(b, "INSERT INTO items (id, tag, after) VALUES (3, 202, NULL), (4, 203, 3)")
+        await asyncio.sleep(1)
+        await copy_file(mesh, b, None)
+        await actions.migrate(mesh, b, None)
+        await mesh.execute(b, "UPDATE items SET remark = 'new'")
+        await asyncio.sleep(1)
+        await actions.put_file_back(mesh, b, Chance(0, "restore"))
+        await send_bundle(mesh, a, b)
+        await asyncio.sleep(3)
+
+    assert play(history, schema=Schema(migrations=(("rename", "items"),))).findings == []

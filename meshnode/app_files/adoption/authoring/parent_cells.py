@@ -90,6 +90,16 @@ def add_to_edit(
             payload.setdefault(reference.cell, known_cell)
 
 
+def of_found_row(change: CapturedChange, stored: StoreRow, parents: Parents, own: Values) -> Values:
+    """Return the reference cells for a found row's base, which may wait for a migration to get the store's."""
+    token_of = change.workspace.token_of
+    return {
+        reference.cell: references.encode(reference, own, token_of(reference, parent))
+        for reference, parent in parents.items()
+        if parent is not None and reference.cell in stored.values
+    }
+
+
 def _may_change_parent(
     change: CapturedChange,
     unsigned: Unsigned,

@@ -208,6 +208,8 @@ def _edit(change: CapturedChange, unsigned: Unsigned, stored: StoreRow, parents:
     if payload or unsigned.written or unsigned.action is not Action.UPDATE or is_writer(workspace.context):
         parent_cells.add_to_edit(change, unsigned, stored, parents, values, payload)
         payload.update(exemptions.to_sign(workspace, change.row, base, whole=False), **unsigned.part_lists)
+    if unsigned.action is Action.FOUND:
+        values.update(parent_cells.of_found_row(change, stored, parents, own))
     values.update(payload)
     if payload:
         _add_edits(change, values, payload)
