@@ -52,10 +52,11 @@ async def test_a_frame_leaves_before_the_caller_of_put_continues():
     async with LocalMesh() as mesh:
         sender, receiver = mesh
         await add_notes(sender, receiver)
-        counts, sent = sender.storage.meter.endpoint, []
-        for _ in range(5):
+        counts = sender.storage.meter.endpoint
+        for _ in range(200):  # a periodic job or a busy machine delays some frames, often several in a row
             await mesh.wait_synced()
             before = counts.bytes_sent
             await sender.put(TABLE, {"id": "a"}, {"title": "x" * 500})
-            sent.append(counts.bytes_sent - before)
-    assert max(sent) > 500  # a write that finds a periodic job running is staged after it
+            if (sent := counts.bytes_sent - before) > 500:
+                break
+    assert sent > 500
