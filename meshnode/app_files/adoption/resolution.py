@@ -4,7 +4,7 @@ A hidden row is its conflict's *first* side.
 """
 
 from meshnode.app_files.adoption.authoring import cycles, merged_rows
-from meshnode.app_files.adoption.authoring.parts import amounts, has_had_other_parent, shown_parts
+from meshnode.app_files.adoption.authoring.parts import has_had_other_parent, parent_numbers, shown_parts
 from meshnode.app_files.adoption.authoring.row_changes import create_row
 from meshnode.app_files.adoption.authoring.user_views import unseen_by_user
 from meshnode.app_files.adoption.repairing import moves, repairs
@@ -48,7 +48,6 @@ from meshnode.store.tables.queries import key_of
 __all__ = [
     "MissingValuesError",
     "PlannedRow",
-    "amounts",
     "changes_for",
     "close",
     "dropped_values",
@@ -61,6 +60,7 @@ __all__ = [
     "last_valid_version",
     "mark_key_change",
     "next_free_number",
+    "parent_numbers",
     "remember",
     "renumbered",
     "require_column",

@@ -271,7 +271,7 @@ def has_repeated_notes(db: sqlite3.Connection, table: AppTable, after: int, unti
 def statement_sizes(db: sqlite3.Connection, table: AppTable, kind: int, after: int, until: int) -> dict[int, int]:
     """Return the time of each statement that has inserted or deleted several rows, with their number.
 
-    Its notes share that time. So may those of several quick statements, but a note of the opposite kind parts them.
+    A statement's notes have one time. Quick statements may share it, so a note of the opposite kind also ends one.
     """
     opposite = DELETED if kind == INSERTED else INSERTED
     runs = f"SELECT at, kind, sum({_KIND} = ?) OVER (ORDER BY seq) AS run FROM {_RANGE} AND tbl = ?"  # noqa: S608

@@ -139,8 +139,8 @@ class Causes:
             return None
         if (top := self.missing_root(entry)) != entry.row:  # it lies below a part that a version has deleted
             return next((each for each in self._part_lists.get(top, ()) if each.row != top), None)
-        is_amount = entry.column and all(isinstance(each.value, int | float | None) for each in entry.sides)
-        lists = [each for each in self._part_lists.get(entry.row, ()) if is_amount or each.row != entry.row]
+        is_number = entry.column and all(isinstance(each.value, int | float | None) for each in entry.sides)
+        lists = [each for each in self._part_lists.get(entry.row, ()) if is_number or each.row != entry.row]
         versions = [side.rank for each in lists for side in each.sides]
         # Restoring a part repeats its values outside a version, and a count then conflicts with itself.
         writes = [side.rank for side in entry.sides if entry.column or side.is_write]

@@ -38,8 +38,8 @@ class PartVersion:
         self._parts = {row: _cells(workspace, row, rank) for row in listed.rows(tx)}
         self._others = [row for row in file_resolution.shown_parts(workspace, table, parent) if row not in self._parts]
         signed = part_lists.cells_in_version(tx, entry.row, rank) or {}
-        amounts = file_resolution.amounts(workspace, workspace.tables[entry.table_no], signed)
-        self.amounts = {name: value for name, value in amounts.items() if name in signed}  # of the parent
+        numbers = file_resolution.parent_numbers(workspace, workspace.tables[entry.table_no], signed)
+        self.parent_numbers = {name: value for name, value in numbers.items() if name in signed}
 
     def is_shown(self) -> bool:
         """Return whether the parent has exactly these parts. The API writes parts without their list."""

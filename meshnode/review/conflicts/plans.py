@@ -428,7 +428,7 @@ class Plan:
             if chosen is None:
                 return None
             if version := self._part_version(Pick(entry, choice)):
-                chosen = chosen | version.amounts
+                chosen = chosen | version.parent_numbers
             lost = self._lost_columns(Pick(entry, choice))
             chosen = {name: cell for name, cell in chosen.items() if not (name in lost or is_reference_of(name, lost))}
             cells = chosen | self._under_rule(entry, choice, chosen) | cells

@@ -41,7 +41,8 @@ def largest_id_ever(tx: Tx, table_no: int, column: str) -> int:
     before_id = len(cbor.encode({column: 0})) - 1
     prefix = cbor.encode({column: 0, token_column([column]): 0})[:before_id]
     sql = "SELECT max(key) FROM meshnode_rows WHERE table_no = ? AND key > ? AND key < ?"
-    (found,) = tx.execute(sql, (table_no, prefix, prefix + b"\x20")).fetchone()  # these are positive, and sort by value
+    # In CBOR, unsigned integers start with a byte below 0x20, and their encodings sort by value.
+    (found,) = tx.execute(sql, (table_no, prefix, prefix + b"\x20")).fetchone()
     key: Any = cbor.decode_untrusted(found) if found else {column: 0}
     return int(key[column])
 

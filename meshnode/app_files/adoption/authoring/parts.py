@@ -55,8 +55,8 @@ def _queue_version(workspace: Workspace, table: BoundTable, row: RowId, parent: 
     changes = [(each, base, _signing(base, table.app.columns)) for each, base in parts.items()]
     base_rows.replace_all(workspace.tx, changes)
     current = base_rows.get(workspace.tx, row) or parent  # it may be one of its own parts
-    signing = _signing(current, amounts(workspace, workspace.tables[row.table_no], current.mesh_row), listed)
-    base_rows.replace(workspace.tx, row, current, signing)
+    numbers = parent_numbers(workspace, workspace.tables[row.table_no], current.mesh_row)
+    base_rows.replace(workspace.tx, row, current, _signing(current, numbers, listed))
     workspace.enqueue_all((each, Queue.WRITTEN, at_ms) for each in (*parts, row))
 
 
@@ -71,7 +71,7 @@ def _signing(base: BaseRow, columns: Iterable[str], lists: dict[str, bytes] | No
     return replace(base, unsigned=replace(unsigned, part_lists=unsigned.part_lists | (lists or {})))
 
 
-def amounts(workspace: Workspace, table: BoundTable, row: Values) -> Values:
+def parent_numbers(workspace: Workspace, table: BoundTable, row: Values) -> Values:
     """Return a parent's numbers. They may be totals of its parts, so they belong to each version of those."""
     others = {*table.app.related, *workspace.merge_rules(table)}
     cells = {name: row.get(name) for name in table.app.columns if name not in others}
