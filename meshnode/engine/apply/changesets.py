@@ -137,9 +137,10 @@ def end_hopeless(context: Context, tx: Tx) -> list[bytes]:
     for changeset, tally in changesets.incomplete(tx).items():
         physical, logical, site = split_clock(tally.newest)
         # A peer has sent all that it has up to there, so the missing events were filtered out or compacted.
+        # If they are this device's own, they were lost with its disk.
         is_passed = any(
             hlc >= (physical, logical)
-            and _has_whole_changeset(peer, site, hlc, changeset)
+            and (site == context.site or _has_whole_changeset(peer, site, hlc, changeset))
             and physical > unreplaced_until_ms(peer)
             for peer, hlc in drained_peers(site)
         )

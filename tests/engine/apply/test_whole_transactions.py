@@ -16,6 +16,8 @@ from meshnode.engine.apply.rebuild import Rebuild
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.model.blobs import LargeValue
 from meshnode.store.blobs import content
+from meshnode.store.delivery import peer_watermarks
+from meshnode.store.delivery.peer_watermarks import PeerWatermark, PeerWatermarkRow
 
 TABLES = ("t", "u")
 
@@ -154,6 +156,20 @@ def test_the_wait_for_a_vanished_sender_ends(devices):
     assert review(reader) == {}
     reader.time.now_ms += 1
     assert review(reader) == {"a": 1}
+
+
+def test_a_restored_author_does_not_wait_for_the_events_that_it_lost(devices, tmp_path):
+    author, relay = devices
+    first, _lost = commit(author, a=1, b=1)
+    restored = Bench(tmp_path, own=2, name="restored.db")
+    restored.engine.register_table(TableSpec("main", "t", key={"id": "TEXT"}, columns={"v": ""}))
+    restored.deliver([first])
+    context = restored.engine.context
+    with context.transaction() as tx:
+        told = PeerWatermarkRow(context.sites.number(tx, first.site), "main", "t", PeerWatermark(first.hlc, 0))
+        peer_watermarks.save(tx, context.sites.number(tx, relay.key.site), [told])
+        assert changesets.end_hopeless(context, tx) == []
+    restored.engine.close()
 
 
 def test_the_wait_for_a_retired_author_ends(devices):
