@@ -25,6 +25,19 @@ def test_a_leftover_does_not_join_the_row_that_another_device_gave_its_id(row_id
     assert play(history, "dangling").findings == []
 
 
+def test_a_leftover_whose_parent_was_never_signed_does_not_join_another_devices_row():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO labels (name, tag) VALUES ('red', 100)")
+        await mesh.execute(a, "INSERT INTO lists (id, tag) VALUES (1, 101)")
+        await b.stop()
+        await mesh.execute(
+            b, "INSERT INTO lists (id, tag) VALUES (1, 102)", "INSERT INTO items (tag, list) VALUES (2, 1)"
+        )
+        await mesh.execute(b, "DELETE FROM lists")
+
+    assert play(history, "dangling").findings == []
+
+
 def test_a_leftover_joins_the_row_that_a_device_which_shows_it_inserts():
     async def history(mesh):
         rows = "INSERT INTO lists (id, tag) VALUES (1, 101)", "INSERT INTO items (id, tag, list) VALUES (1, 201, 1)"

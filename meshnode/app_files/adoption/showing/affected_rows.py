@@ -267,7 +267,7 @@ class _Region:
                         yield row, reference.cell
 
     def _leftovers(self, rows: Mapping[RowId, BaseRow]) -> Iterator[tuple[RowId, str]]:
-        """Yield the row and cell of each dangling reference to an id that several rows have had, and that one has now.
+        """Yield the row and cell of each dangling reference to an id that a row has now.
 
         A device that inserts a row under such an id gives it the children in its own file, so these were unseen there.
         """
@@ -276,7 +276,7 @@ class _Region:
                 parents = self._workspace.parent_table(reference)
                 if parents.is_numbered and (row_id := references.dangling_id(reference, base.mesh_row)):
                     holders = token_keys.rows_with_id(self._tx, parents.no, parents.key_names[0], row_id)
-                    if len(holders) > 1 and any(state.exists for _, state in holders):
+                    if any(state.exists for _, state in holders):
                         yield row, reference.cell
 
     def _outside(self, rows: Iterable[RowId]) -> list[RowId]:

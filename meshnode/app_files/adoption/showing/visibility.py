@@ -56,7 +56,7 @@ class World(NamedTuple):
     rows: Mapping[RowId, BaseRow]  # an unfit or unsigned one stays as it is
     settled: Mapping[RowId, BaseRow]  # the other rows that they refer to, and the survivors of those
     optional: Collection[tuple[RowId, str]] = ()  # the references, by their cells, that need no parent
-    leftovers: Collection[tuple[RowId, str]] = ()  # the dangling ones whose id has passed to another row
+    leftovers: Collection[tuple[RowId, str]] = ()  # the dangling ones whose id another row has
 
 
 def decide(world: World) -> dict[RowId, Verdict]:
