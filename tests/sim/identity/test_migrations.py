@@ -171,6 +171,17 @@ def test_a_child_does_not_join_a_row_of_a_table_that_a_user_has_refilled_around_
     assert play(history, schema=Schema(migrations=(("add", "labels"),))).findings == []
 
 
+def test_a_child_does_not_join_a_row_that_took_its_parents_id_after_a_rebuild():
+    async def history(mesh):
+        a, b = await apart(mesh, LIST.format(1, 101, "Rent"), LIST.format(2, 102, "Food"))
+        await mesh.execute(a, "INSERT INTO items (tag, list) VALUES (201, 2)")
+        await b.stop()
+        await actions.migrate(mesh, b, None)
+        await mesh.execute(b, "DELETE FROM lists WHERE id = 2", LIST.format(2, 103, "Power"))
+
+    assert play(history, schema=Schema(migrations=(("rebuild", "lists"),))).findings == []
+
+
 def test_a_cell_that_is_cleared_just_after_an_unproven_rename_does_not_return_silently():
     async def history(mesh):
         _, b = await apart(mesh, "INSERT INTO lists (tag, note) VALUES (101, 'May')")

@@ -162,9 +162,12 @@ class Capture:
         return None
 
     def read_reused_ids(self, rows: Sequence[FileRow]) -> None:
-        """Capture rows of a released file that may have taken a deleted row's id."""
+        """Capture the changed rows above the last unchanged one, which may have taken deleted rows' ids unseen."""
         workspace, table = self._workspace, self._table
-        write = rewrites.released_write(workspace, table)
+        if not self._is_released:  # a rebuild may have converted them, so those that are still alike keep their tokens
+            unlike = unwatched_rows.keys_in_doubt(workspace, table, rows)
+            rows = [row for row in rows if row.key in unlike]
+        write = rewrites.unwatched_write(workspace, table)
         for row in rows:
             if row.values and (found := self._holder(row.key)):
                 self._capture_key(row, found, write)

@@ -37,7 +37,7 @@ from meshnode.app_files.adoption.rounds.root_rows import RootRows
 from meshnode.app_files.adoption.rounds.undeclared_references import check_references
 from meshnode.app_files.adoption.rounds.undo_stack import Barrier
 from meshnode.app_files.adoption.rounds.unsynced_rows import UnsyncedRows
-from meshnode.app_files.adoption.row_identity import key_changes
+from meshnode.app_files.adoption.row_identity import key_changes, rewrites
 from meshnode.app_files.adoption.showing.created_tables import check_moved_ids
 from meshnode.app_files.adoption.starters.capturing import NewRows, StarterCapture
 from meshnode.app_files.adoption.state import bindings, questions
@@ -268,7 +268,7 @@ class FileReader:
 
     def _scan(self, table: BoundTable, reason: Scan) -> None:
         self._follow_new_roots(table)
-        if self._released_edits_ms and table.is_numbered:
+        if self._may_have_reused_ids(table, reason):
             last_rows = app_file.all_rows(self._db, table.app, last_first=True)
             for page in self._pages(islice(last_rows, self._count_reused_ids(table))):
                 self._session.run(partial(self._read_reused_ids, table, page))
@@ -279,8 +279,15 @@ class FileReader:
         else:
             self._put_back_missing(table)
 
+    def _may_have_reused_ids(self, table: BoundTable, reason: Scan) -> bool:
+        """Return whether a row without a note may need a new token. After a rebuild, only children call for one."""
+        if self._released_edits_ms or not table.is_numbered:
+            return table.is_numbered
+        is_unwatched = reason is Scan.REBUILT and not (self._migrated and self._migrated.is_declared)
+        return is_unwatched and self._session.run(partial(rewrites.has_children, table=table))
+
     def _count_reused_ids(self, table: BoundTable) -> int:
-        """Count a released file's rows above the last unchanged one, since only the highest ids are used again."""
+        """Count the rows above the last unchanged one, since only the highest ids are used again."""
         rows = 0
         for page in self._pages(app_file.all_rows(self._db, table.app, last_first=True)):
             unchanged = self._session.run(lambda workspace: self._capture(workspace, table).first_unchanged(page))  # noqa: B023

@@ -37,14 +37,16 @@ def noted_write(workspace: Workspace, table: BoundTable, base: BaseRow, values: 
     return Write.NEW_ROW if is_new else Write.EVERY_CELL
 
 
-def released_write(workspace: Workspace, table: BoundTable) -> Write:
-    """Return how to capture a released file's row that may have taken a deleted row's id.
+def unwatched_write(workspace: Workspace, table: BoundTable) -> Write:
+    """Return how to capture a row that may have taken a deleted row's id without a note.
 
     Only a new row keeps another device's new children away, but no rule can merge that device's edits into it.
     """
-    references = (each for other in workspace.tables.values() for each in other.app.references)
-    has_children = any(each.parent == table.app.name for each in references)
-    return Write.EVERY_CELL if workspace.merge_rules(table) and not has_children else Write.NEW_ROW
+    return Write.EVERY_CELL if workspace.merge_rules(table) and not has_children(workspace, table) else Write.NEW_ROW
+
+
+def has_children(workspace: Workspace, table: BoundTable) -> bool:
+    return any(each.parent == table.app.name for other in workspace.tables.values() for each in other.app.references)
 
 
 def is_unchanged(workspace: Workspace, table: BoundTable, base: BaseRow, values: Values) -> bool:

@@ -1,8 +1,8 @@
 """Find the changed rows that may have taken a deleted row's id, where notes cannot tell.
 
-A rebuilt table has no notes. If row 4 was "Mixer" and is "Radio" now, it may be new, edited or converted. It keeps its
-identity, so that no migration doubles its rows. But all its cells are signed, so that another device's edit of the
-mixer is a conflict.
+A rebuilt table has no notes. If row 4 was "Mixer" and is "Radio" now, it may be new, edited or converted. All its cells
+are signed, so that another device's edit of the mixer is a conflict. It keeps its identity, so that no migration
+doubles its rows, unless it is one of a parent table's last rows: the mixer's new child must not join the radio.
 """
 
 from collections.abc import Sequence
