@@ -118,6 +118,25 @@ def test_an_update_under_a_stale_id_is_listed_although_it_is_read_with_a_migrati
     assert play(history, schema=Schema(migrations=(("add", "lists"),))).findings == []
 
 
+def test_a_delete_under_a_stale_id_that_is_read_with_a_rename_offers_the_renamed_value():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO lists (id, tag, note) VALUES (1, 100, 'Bread')")
+        await mesh.execute(b, "INSERT INTO lists (id, tag, note) VALUES (2, 101, 'Milk')")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "INSERT INTO lists (id, tag, note) VALUES (2, 102, 'Tea')")
+        await actions.sync(mesh, a)
+        await a.stop()
+        await mesh.execute(a, "DELETE FROM lists WHERE id = 2", intent=Intent(unseen={101}))
+        await actions.migrate(mesh, a, None)
+        await actions.sync(mesh, a)
+        (conflict,) = await a.node.conflicts()
+        async with a.isolated():
+            await mesh.choose(a, conflict, conflict.theirs)
+        assert [row["note"] for row in mesh.rows(a)["lists"]] == ["Bread", "Milk", "Tea"]
+
+    assert play(history, schema=Schema(migrations=(("rename", "lists"),))).findings == []
+
+
 def test_a_hidden_row_is_equal_on_devices_of_which_one_has_proof_of_a_rename():
     insert = "INSERT INTO labels (name, tag, note, code) VALUES ('{}', {}, '{}', '{}')"
 

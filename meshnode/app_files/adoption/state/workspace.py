@@ -176,8 +176,13 @@ class Workspace:
         return {**values, **base.still_kept(values)} if base else values
 
     def listed_row(self, table: BoundTable, values: Values) -> Values:
-        """Return a row for a conflict, with its unwritten cells, so that choosing it also replaces later values."""
-        return dict.fromkeys(table.app.columns) | self.implied_defaults(table) | without_internal(values)
+        """Return a row for a conflict, with its unwritten cells, so that choosing it also replaces later values.
+
+        A cell that the row has under its column's former name is not unwritten.
+        """
+        unwritten = dict.fromkeys(table.app.columns) | self.implied_defaults(table)
+        renamed = {name for former, name in self.new_names(table).items() if former in values}
+        return {name: value for name, value in unwritten.items() if name not in renamed} | without_internal(values)
 
     def missing_columns(self, table: BoundTable) -> set[str]:
         """Return the columns that only other files have, unless those are at an older version."""
