@@ -47,6 +47,17 @@ def test_a_row_that_reused_an_id_in_a_released_file_stays_apart_after_the_store_
     assert play(history).findings == []
 
 
+def test_the_only_row_of_a_released_and_migrated_file_gets_no_child_of_the_former():
+    async def history(mesh):
+        a, b = await apart(mesh, INSERT.format(1, 101, "March"))
+        await actions.release(mesh, b, None)
+        await mesh.execute(b, "DELETE FROM lists", INSERT.format(1, 102, "April"))
+        await actions.migrate(mesh, b, None)
+        await mesh.execute(a, "INSERT INTO items (tag, list) VALUES (201, 1)")
+
+    assert play(history, schema=Schema(migrations=(("add", "labels"),))).findings == []
+
+
 @pytest.mark.parametrize("migration", [None, "add", "rename"])
 def test_a_row_that_reused_an_id_in_a_released_file_gets_no_edit_of_the_former(migration):
     async def history(mesh):

@@ -31,7 +31,7 @@ from meshnode.app_files.adoption.first_contact.paired_ids import PairedIds
 from meshnode.app_files.adoption.first_contact.pairing import Pairing
 from meshnode.app_files.adoption.first_contact.replacing import REPLACED, Replacer
 from meshnode.app_files.adoption.migrations import added_columns, announce, starter_images
-from meshnode.app_files.adoption.migrations.migration import Migration
+from meshnode.app_files.adoption.migrations.migration import REWRITTEN_ROWS, Migration
 from meshnode.app_files.adoption.rounds import accidents, stale_writes
 from meshnode.app_files.adoption.rounds.root_rows import RootRows
 from meshnode.app_files.adoption.rounds.undeclared_references import check_references
@@ -294,7 +294,8 @@ class FileReader:
             if unchanged is not None:
                 return rows + unchanged
             rows += len(page)
-        return 0 if self._migrated else rows  # a migration that has changed every row has converted them
+        is_converted = self._migrated and rows >= REWRITTEN_ROWS  # a migration has changed every row
+        return 0 if is_converted else rows
 
     def _read_reused_ids(self, table: BoundTable, rows: list[FileRow], workspace: Workspace) -> None:
         with self._stale_writes_listed(workspace, table, rows):
