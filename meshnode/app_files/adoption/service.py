@@ -6,7 +6,7 @@ import os
 import time
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -236,12 +236,14 @@ class AdoptionService:
                 state.existing = Existing.MERGE  # its rows were written here while they could not sync
             adopted_files.save(tx, path, replace(options, own=True, schema=schema, declared=declared), state)
 
-        async with self._changing, follower.lock:  # a round changes the same record
-            await self._runtime.storage.transact(job)
-            self.use_setup(follower.path, setup)
-            await follower.host.run(follower.close_file)
-            await follower.host.run(follower.copy.session.refresh)
-        await follower.sign_writes()
+        is_new = (schema, declared) != (file.options.schema, file.options.declared)
+        with nullcontext() if is_new else follower.hurried():
+            async with self._changing, follower.lock:  # a round changes the same record
+                await self._runtime.storage.transact(job)
+                self.use_setup(follower.path, setup)
+                await follower.host.run(follower.close_file)
+                await follower.host.run(follower.copy.session.refresh)
+            await follower.sign_writes()
 
     async def _is_adopted(self, path: Path) -> bool:
         known = await self._find(path)
@@ -286,8 +288,16 @@ class AdoptionService:
         await self._refresh()
         # A file that the store has just left has no base yet, so a peer's edits would look like its own writes.
         just_moved = any(file.state.existing is Existing.CURRENT for file in files)
-        can_finish_in_background = self._runtime.running and not just_moved
-        await self.flush(0 if can_finish_in_background else math.inf)  # even with 0, each file gets one round
+        if just_moved or not self._runtime.running:
+            await self.flush(math.inf)
+            return
+        for file in files:  # the rest is done in the background
+            follower = self._follower(file)
+            if file.options.own:
+                with follower.hurried():
+                    await follower.sign_writes()
+            else:
+                await follower.settle(0)  # one round
 
     async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
         """Bring the store and the files up to date with each other. Return why a file is not, by path."""

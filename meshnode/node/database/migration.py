@@ -3,7 +3,7 @@
 import sqlite3
 import warnings
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Final
 
@@ -46,13 +46,21 @@ class MigrationBlock:
         """Sign the earlier edits, and stop the file's rounds. Call `end` even if this raises."""
         file = self._file
         file.refuse_ended()
-        if follower := file.follower:  # a released file has none
-            await follower.sign_writes()
-        if file.shared.block is not None:
-            raise UsageError(f"{file.path} is being migrated already: migrations cannot be nested")
-        file.shared.block = self
-        if follower := file.follower:
-            file.begun = await _in_file(follower, partial(blocks.begin, version=self._version))
+        with self._hurried_if_current():
+            if follower := file.follower:  # a released file has none
+                await follower.sign_writes()
+            if file.shared.block is not None:
+                raise UsageError(f"{file.path} is being migrated already: migrations cannot be nested")
+            file.shared.block = self
+            if follower := file.follower:
+                file.begun = await _in_file(follower, partial(blocks.begin, version=self._version))
+
+    def _hurried_if_current(self) -> AbstractContextManager[None]:
+        """Leave bulk work for later if the file has this version already, as at nearly every start."""
+        follower = self._file.follower
+        record = follower.copy.session.record if follower else None
+        is_current = self._version is not None and record is not None and record.version == self._version
+        return follower.hurried() if follower and is_current else nullcontext()
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -98,9 +106,13 @@ class MigrationBlock:
         finally:
             file.begun = None
             file.shared.block = None
-        await follower.sign_writes()
-        self._misspelled = findings.table_warnings(file.path, await _in_file(follower, findings.misspellings))
-        self._profile_mistake = await _in_file(follower, findings.profile_mistake)
+        with self._hurried_if_current():
+            await follower.sign_writes()
+        if follower.copy.session.finished_migration:  # the block has changed the file after all
+            await follower.sign_writes()
+        with follower.hurried():
+            self._misspelled = findings.table_warnings(file.path, await _in_file(follower, findings.misspellings))
+            self._profile_mistake = await _in_file(follower, findings.profile_mistake)
         for each in self._dangling:
             await self._record_notice(each)
 
