@@ -47,6 +47,25 @@ def test_a_row_that_reused_an_id_in_a_released_file_stays_apart_after_the_store_
     assert play(history).findings == []
 
 
+def test_a_row_that_a_restored_store_lacks_waits_although_another_has_its_id():
+    async def history(mesh):
+        a, b, c = await paired(mesh, INSERT.format(1, 100, "first"))
+        await actions.back_up(mesh, b, None)
+        mesh.cut(a)
+        await mesh.execute(c, INSERT.format(2, 101, "March"))
+        await asyncio.sleep(3)
+        await mesh.execute(a, INSERT.format(2, 102, "April"))
+        mesh.cut(c)
+        await mesh.execute(c, "DELETE FROM lists WHERE id = 2")
+        await b.restore(with_file=False)
+        await mesh.connect([a, b])
+        await asyncio.sleep(60)
+        await actions.sync(mesh, a)
+        assert [row["tag"] for row in mesh.rows(a)["lists"]] == [100, 102]
+
+    assert play(history, devices=3).findings == []
+
+
 def test_the_only_row_of_a_released_and_migrated_file_gets_no_child_of_the_former():
     async def history(mesh):
         a, b = await apart(mesh, INSERT.format(1, 101, "March"))

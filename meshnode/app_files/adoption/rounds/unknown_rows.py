@@ -10,13 +10,16 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from meshnode.app_files.adoption.capturing import path_spellings
+from meshnode.app_files.adoption.first_contact.copied_rows import unknown_values
+from meshnode.app_files.adoption.state import store_rows
 from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.session import Session
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import app_file
-from meshnode.store.tables import token_keys
+from meshnode.app_files.sqlite.app_file import FileRow, Key
 
-_PAGE_ROWS: Final = 1024
+_PAGE_ROWS: Final = 64  # their values may be large
 
 
 class UnknownRows:
@@ -24,7 +27,7 @@ class UnknownRows:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._found: dict[int, int] = {}  # an id by table, so that a file that waits is not scanned every round
+        self._found: dict[int, Key] = {}  # by table, so that a file that waits is not scanned every round
 
     def exist(self, db: sqlite3.Connection, tables: Iterable[BoundTable]) -> bool:
         """Return whether a table with integer ids has a row that the store lacks."""
@@ -34,23 +37,35 @@ class UnknownRows:
         )
 
     def _is_still_unknown(self, db: sqlite3.Connection, table: BoundTable) -> bool:
-        row_id = self._found.get(table.no)
-        if row_id is None or app_file.read_row(db, table.app, [row_id]) is None:
+        key = self._found.get(table.no)
+        if key is None or (values := app_file.read_row(db, table.app, key)) is None:
             return False
-        return self._session.run(partial(_first_unknown, table, [row_id])) is not None
+        return self._session.run(partial(_first_unknown, table, [FileRow(key, values)])) is not None
 
     def _scan(self, db: sqlite3.Connection, table: BoundTable) -> bool:
-        """Search a table for an id that the store lacks, and remember the first."""
+        """Search a table for a row that the store lacks, and remember the first."""
+        notes = {row.key: row.note for row in app_file.noted_rows(db, table.app, 0)}
+        noted = (row._replace(note=notes.get(row.key)) for row in app_file.all_rows(db, table.app))
         # Skip rows whose insert a trigger has recorded: its time gives the row the same token again.
-        inserted = {row.key for row in app_file.noted_rows(db, table.app, 0) if row.note and row.note.inserted_ms}
-        ids = (row.key[0] for row in app_file.all_rows(db, table.app) if row.key not in inserted)
-        while page := list(islice(ids, _PAGE_ROWS)):
-            if (row_id := self._session.run(partial(_first_unknown, table, page))) is not None:
-                self._found[table.no] = row_id
+        rows = (row for row in noted if not (row.note and row.note.inserted_ms))
+        while page := list(islice(rows, _PAGE_ROWS)):
+            if (key := self._session.run(partial(_first_unknown, table, page))) is not None:
+                self._found[table.no] = key
                 return True
         return False
 
 
-def _first_unknown(table: BoundTable, ids: Sequence[int], workspace: Workspace) -> int | None:
-    column = table.key_names[0]
-    return next((each for each in ids if not token_keys.rows_with_id(workspace.tx, table.no, column, each)), None)
+def _first_unknown(table: BoundTable, rows: Sequence[FileRow], workspace: Workspace) -> Key | None:
+    return next((row.key for row in rows if not _is_known(workspace, table, row)), None)
+
+
+def _is_known(workspace: Workspace, table: BoundTable, row: FileRow) -> bool:
+    """Return whether a row of the store has had this one's id and, unless it was edited here, its values.
+
+    The id alone may be that of another device's row. References are not compared, since a checkout may redirect them.
+    """
+    values = path_spellings.as_in_store(workspace, table, row).values or {}
+    keys = table.keys_like(workspace.tx, {name: values[name] for name in table.app.key_names})
+    stored = filter(None, (store_rows.load(workspace.tx, table, table.encode_key(key)) for key in keys))
+    references = {name for each in table.app.references for name in each.columns}
+    return any(row.note or references.issuperset(unknown_values(workspace, table, values, each)) for each in stored)
