@@ -127,6 +127,7 @@ class Device:
         await self.stop()
         home = Home(self.home)
         home.database_path.write_bytes(b"")
+        Path(f"{home.database_path}-wal").unlink(missing_ok=True)  # a crash leaves one, and the repair would salvage it
         await repair_home(home, lambda: open_local(home, writing=True))
 
     async def put_file_back(self) -> None:
