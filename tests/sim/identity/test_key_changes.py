@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from meshnode.app_files.adoption.showing.arrivals import Arrivals
 from sim.apps.disruptions import send_bundle
 from sim.identity import actions
 from sim.identity.histories import apart, paired
@@ -243,7 +244,22 @@ def test_a_delete_conflicts_with_an_undo_of_the_rows_key_change():
     assert play(history).findings == []
 
 
-def test_the_other_new_key_of_a_row_stays_listed_when_its_key_changes_again():
+def test_a_released_files_new_key_conflicts_with_another_devices():
+    async def history(mesh):
+        a, b = await paired(mesh, "INSERT INTO labels (name, tag, code) VALUES ('work', 101, 'x')")
+        await actions.release(mesh, b, None)
+        await mesh.execute(a, "UPDATE labels SET name = 'job'")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "UPDATE labels SET name = 'office'")
+        await actions.sync(mesh, a)
+        (conflict,) = await a.node.conflicts()
+        assert {conflict.ours.value["name"], conflict.theirs.value["name"]} == {"job", "office"}
+
+    assert play(history, schema=Schema(unique=("labels",))).findings == []
+
+
+@pytest.mark.parametrize("is_behind", [False, True])
+def test_the_other_new_key_of_a_row_stays_listed_when_its_key_changes_again(monkeypatch, is_behind):
     rename = "UPDATE labels SET name = '{}'"
 
     async def history(mesh):
@@ -251,8 +267,13 @@ def test_the_other_new_key_of_a_row_stays_listed_when_its_key_changes_again():
         await mesh.execute(a, rename.format("job"))
         await asyncio.sleep(1)
         await mesh.execute(b, rename.format("office"))
-        await actions.sync(mesh, a)
-        await mesh.execute(a, rename.format("career"))
+        with monkeypatch.context() as patch:
+            if is_behind:  # which keeps a new conflict unlisted
+                patch.setattr(Arrivals, "observe", lambda self, *_: setattr(self, "is_behind", True))
+            await mesh.connect([a, b])
+            await asyncio.sleep(3)
+            await mesh.execute(a, rename.format("career"))
+            await asyncio.sleep(3)
         await actions.sync(mesh, a)
         (conflict,) = await a.node.conflicts()
         assert {conflict.ours.value["name"], conflict.theirs.value["name"]} == {"office", "career"}

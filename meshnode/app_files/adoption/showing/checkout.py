@@ -7,6 +7,7 @@ that the file holds afterwards shows which of the two versions it has.
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 from typing import Final
 
@@ -223,13 +224,17 @@ def _is_decided(workspace: Workspace, row: RowId, base: BaseRow) -> bool:
 
 
 def _has_chosen_key(workspace: Workspace, row: RowId, base: BaseRow) -> bool:
-    """Return whether an equal row stands for one whose key a user has changed, as when both users rename a tag."""
+    """Return whether a user has changed the key of a duplicate or its rival, as when both users rename a tag.
+
+    One proof is enough, because a released file's key change is signed as an unrelated insert.
+    """
     table = workspace.tables[row.table_no]
     if base.hidden is not Hidden.DUPLICATE or base.merged or table.token is not None:
         return False
     rival = base_rows.get(workspace.tx, RowId(table.no, base.rival or b""))
     has_other_key = rival is not None and differing(base.file_row, rival.file_row, table.app.key_names)
-    return bool(has_other_key) and key_marks.is_new_key(workspace.tx, workspace.context.sites, *row)
+    is_new_key = partial(key_marks.is_new_key, workspace.tx, workspace.context.sites, table.no)
+    return bool(has_other_key) and (is_new_key(row.key) or is_new_key(base.rival or b""))
 
 
 def resolve_plan(session: Session, *, committed: bool) -> None:

@@ -159,7 +159,7 @@ def is_dismissed(tx: Tx, row: RowId) -> bool:
 
 def has_undecided_key(tx: Tx, row: RowId) -> bool:
     """Return whether a hidden duplicate has a key that a user gave it, and nobody has decided against that."""
-    return any(each.is_open and each.detail.has_chosen_key for each in conflict_store.of_file_row(tx, row))
+    return any(each.detail.has_chosen_key and not each.is_dismissed for each in conflict_store.of_file_row(tx, row))
 
 
 def any_unlisted(tx: Tx, file_no: int) -> bool:
