@@ -127,7 +127,8 @@ class Device:
         await self.stop()
         home = Home(self.home)
         home.database_path.write_bytes(b"")
-        Path(f"{home.database_path}-wal").unlink(missing_ok=True)  # a crash leaves one, and the repair would salvage it
+        wal = home.database_path.with_name(f"{home.database_path.name}-wal")
+        wal.unlink(missing_ok=True)  # a crash leaves one, and the repair would salvage it
         await repair_home(home, lambda: open_local(home, writing=True))
 
     async def put_file_back(self) -> None:
