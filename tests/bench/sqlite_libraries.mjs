@@ -121,7 +121,9 @@ async function cpuSeconds(action) {
   return (used.user + used.system) / 1e6;
 }
 
+const keepAlive = setInterval(() => {}, 60_000); // Node.js would exit while only its compiler's threads have work
 const library = await { "cr-sqlite": crSqlite, "sqlite-sync": sqliteSync }[work.library]();
+clearInterval(keepAlive);
 const plain = await Database.create(library, { synced: false });
 const author = await Database.create(library, { synced: true });
 const receiver = await Database.create(library, { synced: true });
