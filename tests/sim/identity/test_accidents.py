@@ -66,6 +66,20 @@ def test_a_row_that_a_restored_store_lacks_waits_although_another_has_its_id():
     assert play(history, devices=3).findings == []
 
 
+def test_a_row_that_was_saved_by_replace_is_listed_against_a_delete_after_the_store_is_lost():
+    async def history(mesh):
+        a, b = await apart(mesh, INSERT.format(1, 101, "March"))
+        await mesh.execute(a, "DELETE FROM lists")
+        await b.stop()
+        await mesh.execute(b, INSERT.format(1, 101, "April").replace("INSERT", "REPLACE"))
+        await actions.rebuild(mesh, b, Chance(0, "rebuild"))
+        await actions.sync(mesh, a)
+        (conflict,) = await b.node.conflicts()
+        assert (conflict.ours.value["note"], conflict.theirs.value) == ("April", None)
+
+    assert play(history).findings == []
+
+
 def test_the_only_row_of_a_released_and_migrated_file_gets_no_child_of_the_former():
     async def history(mesh):
         a, b = await apart(mesh, INSERT.format(1, 101, "March"))
