@@ -284,7 +284,7 @@ class FileReader:
         if self._released_edits_ms or not table.is_numbered:
             return table.is_numbered
         is_unwatched = reason is Scan.REBUILT and not (self._migrated and self._migrated.is_declared)
-        return is_unwatched and self._session.run(partial(rewrites.has_children, table=table))
+        return is_unwatched and self._has_children(table)
 
     def _count_reused_ids(self, table: BoundTable) -> int:
         """Count the rows above the last unchanged one, since only the highest ids are used again."""
@@ -294,8 +294,12 @@ class FileReader:
             if unchanged is not None:
                 return rows + unchanged
             rows += len(page)
-        is_converted = self._migrated and rows >= REWRITTEN_ROWS  # a migration has changed every row
+        # A migration that has changed every row has converted them, but a single parent is too little evidence.
+        is_converted = self._migrated and (rows >= REWRITTEN_ROWS or not self._has_children(table))
         return 0 if is_converted else rows
+
+    def _has_children(self, table: BoundTable) -> bool:
+        return self._session.run(partial(rewrites.has_children, table=table))
 
     def _read_reused_ids(self, table: BoundTable, rows: list[FileRow], workspace: Workspace) -> None:
         with self._stale_writes_listed(workspace, table, rows):
