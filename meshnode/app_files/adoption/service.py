@@ -237,7 +237,7 @@ class AdoptionService:
             adopted_files.save(tx, path, replace(options, own=True, schema=schema, declared=declared), state)
 
         is_new = (schema, declared) != (file.options.schema, file.options.declared)
-        with nullcontext() if is_new else follower.hurried():
+        with nullcontext() if is_new else follower.postpone_bulk_work():
             async with self._changing, follower.lock:  # a round changes the same record
                 await self._runtime.storage.transact(job)
                 self.use_setup(follower.path, setup)
@@ -294,7 +294,7 @@ class AdoptionService:
         for file in files:  # the rest is done in the background
             follower = self._follower(file)
             if file.options.own:
-                with follower.hurried():
+                with follower.postpone_bulk_work():
                     await follower.sign_writes()
             else:
                 await follower.settle(0)  # one round

@@ -46,7 +46,7 @@ class MigrationBlock:
         """Sign the earlier edits, and stop the file's rounds. Call `end` even if this raises."""
         file = self._file
         file.refuse_ended()
-        with self._hurried_if_current():
+        with self._postpone_bulk_work_if_current():
             if follower := file.follower:  # a released file has none
                 await follower.sign_writes()
             if file.shared.block is not None:
@@ -55,12 +55,12 @@ class MigrationBlock:
             if follower := file.follower:
                 file.begun = await _in_file(follower, partial(blocks.begin, version=self._version))
 
-    def _hurried_if_current(self) -> AbstractContextManager[None]:
+    def _postpone_bulk_work_if_current(self) -> AbstractContextManager[None]:
         """Leave bulk work for later if the file has this version already, as at nearly every start."""
         follower = self._file.follower
         record = follower.copy.session.record if follower else None
         is_current = self._version is not None and record is not None and record.version == self._version
-        return follower.hurried() if follower and is_current else nullcontext()
+        return follower.postpone_bulk_work() if follower and is_current else nullcontext()
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -106,11 +106,11 @@ class MigrationBlock:
         finally:
             file.begun = None
             file.shared.block = None
-        with self._hurried_if_current():
+        with self._postpone_bulk_work_if_current():
             await follower.sign_writes()
         if follower.copy.session.finished_migration:  # the block has changed the file after all
             await follower.sign_writes()
-        with follower.hurried():
+        with follower.postpone_bulk_work():
             self._misspelled = findings.table_warnings(file.path, await _in_file(follower, findings.misspellings))
             self._profile_mistake = await _in_file(follower, findings.profile_mistake)
         for each in self._dangling:

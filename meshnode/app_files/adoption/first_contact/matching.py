@@ -201,13 +201,14 @@ class Matcher:
         key = self._copied.new_key(workspace, values, own, note, is_taken=bool(keys))
         if not keys:
             return key
-        is_inserted = note is not None and note.inserted_ms is not None
-        if not is_inserted and self._state.existing in (Existing.ASK, Existing.UNIDENTIFIED):  # another database?
+        insert = note if note and note.inserted_ms is not None else None
+        may_be_other_database = self._state.existing in (Existing.ASK, Existing.UNIDENTIFIED)
+        if may_be_other_database and not insert:
             raise self._question(own, "differs from the mesh's row with that id")
         self._list_if_deleted(workspace, keys, key, values)  # even a noted insert may be a save by REPLACE
-        if note and is_inserted and note.seq > self._captured:  # it may have replaced a row that the file had
-            had = [each for each in keys if note.deleted_ms or born_ms(each[table.key_names[-1]]) <= self._synced_ms]
-            self._list_returning(workspace, had, note.written_ms)
+        if insert and insert.seq > self._captured:  # it may have replaced a row that the file had
+            had = [each for each in keys if insert.deleted_ms or born_ms(each[table.key_names[-1]]) <= self._synced_ms]
+            self._list_returning(workspace, had, insert.written_ms)
         return key
 
     def _match_key_change(

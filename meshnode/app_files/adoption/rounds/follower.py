@@ -164,7 +164,7 @@ class Follower:
         self._shared = shared
         self.last_step = Step()
         self.is_closing = False  # the node is, so rounds still sign a last save, but leave long work for later
-        self._hurried_calls = 0
+        self._postponing_callers = 0
         self._has_stopped_signing = False
         self._synced_version: tuple[int, ...] | None = None  # the store's version, if the last round left no work
         self._checked_writes = -1  # `_store_writes` when the last thorough round began
@@ -230,7 +230,7 @@ class Follower:
     async def _step_copy(self, store_unchanged: bool, may_linger: bool) -> Step:
         """Run the round on the file's thread. After an exception, the next one begins as after a restart."""
         copy = self._new_copy() if self._must_restart else self.copy
-        copy.is_stopping = lambda: self._leaves_long_work or self.host.is_cancelled
+        copy.is_stopping = lambda: self._postpones_bulk_work or self.host.is_cancelled
         copy.session.check_stop = self._check_stop
         copy.arrivals.is_running = self._runtime.running
         copy.arrivals.has_backlog = self._runtime.peers.is_receiving
@@ -260,22 +260,22 @@ class Follower:
     def _check_stop(self) -> None:
         """Raise StoppedError between two pages if there is no time or no reason to finish capturing and signing."""
         is_cut_short = self.is_closing and (self.host.is_cancelled or self._ends_with_bulk_write())
-        if self._runtime.closed or self._hurried_calls or is_cut_short:
+        if self._runtime.closed or self._postponing_callers or is_cut_short:
             self._has_stopped_signing = True
             raise StoppedError
 
     @property
-    def _leaves_long_work(self) -> bool:
-        return self.is_closing or self._hurried_calls > 0
+    def _postpones_bulk_work(self) -> bool:
+        return self.is_closing or self._postponing_callers > 0
 
     @contextmanager
-    def hurried(self) -> Iterator[None]:
+    def postpone_bulk_work(self) -> Iterator[None]:
         """Make rounds give up work of more than a page during the block, because the program waits to start."""
-        self._hurried_calls += 1
+        self._postponing_callers += 1
         try:
             yield
         finally:
-            self._hurried_calls -= 1
+            self._postponing_callers -= 1
             self._has_stopped_signing = False
 
     def _ends_with_bulk_write(self) -> bool:
@@ -322,7 +322,7 @@ class Follower:
         """Record that the file's program has opened it. The first time, it can hold no id from an earlier start."""
         if self._shared.warned is None:
             file_no = self.copy.session.file_no
-            with self.hurried():
+            with self.postpone_bulk_work():
                 await self._runtime.storage.transact(
                     lambda context, tx: moved_ids.end_at_restart(tx, file_no, context.env.wall_ms())
                 )
@@ -381,7 +381,7 @@ class Follower:
 
     async def _run_rounds(self, deadline: float, *, thorough: bool) -> Step:
         while (step := await self.step(thorough=thorough)).more and time.monotonic() < deadline:
-            if self._leaves_long_work and self._is_done_signing:
+            if self._postpones_bulk_work and self._is_done_signing:
                 break
         return step
 

@@ -280,9 +280,11 @@ class FileReader:
             self._put_back_missing(table)
 
     def _may_have_reused_ids(self, table: BoundTable, reason: Scan) -> bool:
-        """Return whether a row without a note may need a new token. After a rebuild, only children call for one."""
-        if self._released_edits_ms or not table.is_numbered:
-            return table.is_numbered
+        """Return whether a row without a note may need a new token. After a rebuild, only a parent table's may."""
+        if not table.is_numbered:
+            return False
+        if self._released_edits_ms:
+            return True
         is_unwatched = reason is Scan.REBUILT and not (self._migrated and self._migrated.is_declared)
         return is_unwatched and self._has_children(table)
 

@@ -65,7 +65,7 @@ def _is_known(workspace: Workspace, table: BoundTable, row: FileRow) -> bool:
     The id alone may be that of another device's row. References are not compared, since a checkout may redirect them.
     """
     values = path_spellings.as_in_store(workspace, table, row).values or {}
-    keys = table.keys_like(workspace.tx, {name: values[name] for name in table.app.key_names})
+    keys = table.keys_like(workspace.tx, values)
     stored = filter(None, (store_rows.load(workspace.tx, table, table.encode_key(key)) for key in keys))
     references = {name for each in table.app.references for name in each.columns}
     return any(row.note or references.issuperset(unknown_values(workspace, table, values, each)) for each in stored)
