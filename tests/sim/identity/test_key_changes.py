@@ -258,6 +258,24 @@ def test_a_released_files_new_key_conflicts_with_another_devices():
     assert play(history, schema=Schema(unique=("labels",))).findings == []
 
 
+@pytest.mark.parametrize("has_arrived", [False, True])
+def test_a_delete_whose_id_a_released_file_has_reused_conflicts_with_a_key_change(has_arrived):
+    async def history(mesh):
+        a, b = await paired(mesh, "INSERT INTO items (id, tag) VALUES (1, 101), (2, 102)")
+        await actions.release(mesh, b, None)
+        if not has_arrived:
+            mesh.cut(b)
+        await mesh.execute(a, "UPDATE items SET id = 7 WHERE id = 2")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "DELETE FROM items WHERE id = 2", "INSERT INTO items (id, tag) VALUES (2, 103)")
+        await b.adopt()
+        await b.flush()
+        await actions.sync(mesh, a)
+        assert [each.ours.value for each in await b.node.conflicts() if each.key == {"id": 7}] == [None]
+
+    assert play(history).findings == []
+
+
 @pytest.mark.parametrize("is_behind", [False, True])
 def test_the_other_new_key_of_a_row_stays_listed_when_its_key_changes_again(monkeypatch, is_behind):
     rename = "UPDATE labels SET name = '{}'"

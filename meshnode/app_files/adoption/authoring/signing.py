@@ -184,8 +184,8 @@ def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, m
     comparison, is_paused = decision.comparison, not may_sign and workspace.context.env.writes_paused()
     has_paused_conflicts = is_paused and comparison and comparison.conflicts and unsigned.unproven
     awaits_content = decision.lacks_content and decision.base is base  # the whole change waits for a large value
-    is_plain_delete = unsigned.action is Action.DELETE and unsigned.new_key is None
-    awaits_move = is_plain_delete and not decision.changes and _may_be_moving(workspace, row)
+    may_be_delete = _may_be_delete(workspace, row, unsigned)
+    awaits_move = may_be_delete and not decision.changes and _may_be_moving(workspace, row)
     if (decision.changes and not may_sign) or has_paused_conflicts or awaits_content or awaits_move:
         parent_cells.remember(workspace, row, base, base.unsigned)
         workspace.enqueue(row, Queue.DEFERRED, at_ms)
@@ -207,7 +207,7 @@ def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, m
     if decision.base is None:  # its open conflicts may have to restore it
         file_conflicts.keep_deleted_row(workspace.tx, row, (stored.values if stored else {}) | base.values)
     # Another device has deleted the key too. If that was a key change, the row lives on, in conflict with our delete.
-    if is_plain_delete and stored is not None and not stored.whole and stored.state.tombstone:
+    if may_be_delete and stored is not None and not stored.whole and stored.state.tombstone:
         own_delete = Version.local(workspace.context.site, at_ms, None)
         theirs = key_changes.deciding_delete(workspace, table, row.key, stored.state.tombstone)
         moved_deletes.list_missed_delete(workspace, row, own_delete, theirs)
@@ -233,6 +233,13 @@ def _list_delete_of_moved_row(
         ours = Version.local(workspace.context.site, at_ms, workspace.listed_row(table, base.mesh_row))
         theirs, parents = Version(delete, None), [reference_cells(workspace, table, base.file_row), {}]
         file_conflicts.keep_value(workspace.tx, moved, None, ours, theirs, workspace.now_ms, parent_cells=parents)
+
+
+def _may_be_delete(workspace: Workspace, row: RowId, unsigned: Unsigned) -> bool:
+    """Return whether the application may have deleted a row, rather than written to it or changed its key."""
+    if unsigned.new_key is None:
+        return unsigned.action is Action.DELETE
+    return key_changes.may_be_other_row(workspace, workspace.tables[row.table_no], row.key, unsigned.new_key)
 
 
 def _may_be_moving(workspace: Workspace, row: RowId) -> bool:

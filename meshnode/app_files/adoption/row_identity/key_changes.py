@@ -174,6 +174,19 @@ def deciding_delete(workspace: Workspace, table: BoundTable, key: bytes, tombsto
     return tombstone
 
 
+def may_be_other_row(workspace: Workspace, table: BoundTable, key: bytes, new_key: bytes) -> bool:
+    """Return whether a row has only got another token, as in a released file that may have deleted it for another."""
+    has_other_id = differing(key_of(key), key_of(new_key), table.app.key_names)
+    return not (has_other_id or starter_lists.successor(workspace, table, key))
+
+
+def may_have_deleted(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank) -> bool:
+    """Return whether a `delete` may have ended a row, rather than given it a key that it still has."""
+    new_key = _key_after_delete(workspace, table, key, delete)
+    is_in_doubt = isinstance(new_key, bytes) and may_be_other_row(workspace, table, key, new_key)
+    return is_in_doubt or trace(workspace, table, key, delete) is Fate.DELETED
+
+
 def renumbered(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank) -> bytes | None:
     """Return a row's present key if `delete` was part of its renumbering by a profile's rule, or else None.
 

@@ -1,12 +1,12 @@
 """Find the row that a foreign key means, and the cells that make it mean another."""
 
-from meshnode.app_files.adoption.row_identity import key_changes, starter_lists
+from meshnode.app_files.adoption.row_identity import key_changes
 from meshnode.app_files.adoption.state import references, store_rows
 from meshnode.app_files.adoption.state.base_rows import BaseRow
 from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import limits
-from meshnode.app_files.sqlite.tables import Reference, Values, differing
+from meshnode.app_files.sqlite.tables import Reference, Values
 from meshnode.store.tables import token_keys
 
 
@@ -39,12 +39,10 @@ def moved_parent(workspace: Workspace, reference: Reference, child: BaseRow) -> 
     if key is None or old is None or old.whole:  # a key change deletes the row under its old key
         return None
     new_key = key_changes.trace(workspace, table, key)
-    new = store_rows.load(workspace.tx, table, new_key) if isinstance(new_key, bytes) else None
-    if new is None or not new.whole:
+    if not isinstance(new_key, bytes) or key_changes.may_be_other_row(workspace, table, key, new_key):
         return None
-    # A released file's row moves without changing its id if it may be another row, which must not get the child.
-    has_other_id = differing(old.values, new.values, table.app.key_names)
-    return new.values if has_other_id or starter_lists.successor(workspace, table, key) else None
+    new = store_rows.load(workspace.tx, table, new_key)
+    return new.values if new and new.whole else None
 
 
 def pointing_to(workspace: Workspace, table: BoundTable, reference: Reference, parent: Values) -> Values:
