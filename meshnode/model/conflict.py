@@ -31,6 +31,9 @@ COMPUTED_TOTAL: Final = "in doubt: the application's triggers give this total an
 UNCHECKED_TOTAL: Final = "in doubt: this total could not be checked against the rows behind it"
 UNCHECKED_ROW: Final = "in doubt: the totals that depend on this row could not be checked"
 
+# The `Detail.text` for a dangling reference (`app_files/adoption/showing/leftovers.py`).
+LEFTOVER: Final = "not linked: another device has added a row with the id of the missing one"
+
 _DIRECTLY_COMPARABLE: Final = (type(None), bool, int, str, bytes)
 
 type WrittenValue = Cell | dict[str, Cell]
@@ -128,6 +131,11 @@ class Detail(msgspec.Struct, frozen=True):
     def is_rival_child(self) -> bool:
         """Whether its first side is a row whose key a child of another parent has got too."""
         return self.reference_cells is not None
+
+    @property
+    def is_leftover(self) -> bool:
+        """Whether its first side leads a dangling reference to the row that has since got its id."""
+        return self.text == LEFTOVER
 
     @property
     def doubts_total(self) -> bool:

@@ -176,7 +176,7 @@ class Card:
         if lead.detail.is_rival_child:
             name = self._causes.name_with(row, lead.detail.first.value)
             return f"{self._noun.capitalize()} {name}: same key as another"
-        if self._lacks_parent:
+        if self._lacks_parent or lead.detail.is_leftover:
             subject = "belongs to a missing row"
         elif self._new_key:
             subject = _SUBJECTS[Kind.DELETE].format(removed="given another key")
@@ -236,6 +236,8 @@ class Card:
             is_empty = lead.sides[0].value is None
             general = "The migration gave it no value." if is_empty else "Its value may still be in the old format."
             return self._dropped_values() or general
+        if lead.detail.is_leftover:
+            return "The two are not linked until you decide."
         if lead.kind is Kind.CELL and lead.active:  # the file does not show an older version's edit, the first side
             editor = self._causes.device(lead.sides[0])
             return f"{editor}'s edit is in the old format. Upgrade the application there to convert it and show it."
@@ -340,6 +342,8 @@ class Card:
     def _choices(self) -> Iterator[Option]:
         if self._lead.detail.is_rival_child:
             return self._for_rival_child()
+        if self._lead.detail.is_leftover:
+            return self._for_leftover()
         if self._lead.is_part_list:
             return self._for_parts()
         return {
@@ -388,6 +392,15 @@ class Card:
             yield from _value_option(
                 "Write another value", f"Sets {self._column} to what you enter, on every device.", start
             )
+
+    def _for_leftover(self) -> Iterator[Option]:
+        """Offer to lead a dangling reference to the row that has its id now, or to leave it dangling."""
+        lead, (linked, apart) = self._lead, self._lead.sides
+        parent = self._causes.value_text(lead.row, lead.column or "", linked.value)
+        effect = f"Makes {self._phrase} refer to {parent}, on every device."
+        yield Option("link", "Link them", effect, [Pick(lead, linked)], sites=[linked.site])
+        effect = f"Leaves {self._phrase} without its {self._column}, on every device."
+        yield Option("keep", "Keep them apart", effect, [Pick(lead, apart)], sites=[apart.site], is_current=True)
 
     def _for_parts(self) -> Iterator[Option]:
         """Offer each version of a row's parts as a whole, and the present parts if they are neither."""

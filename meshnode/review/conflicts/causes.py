@@ -472,6 +472,9 @@ class Causes:
         match entry.kind:
             case _ if entry.detail.used_stale_id:
                 text = f"{first} changed {self.phrase(row)} by an id that sync had moved, perhaps meaning another"
+            case Kind.CELL if entry.detail.is_leftover:
+                added = self.value_text(row, entry.column or "", entry.ours.value)
+                text = f"On {second}, {self.phrase(row)} referred to a missing row, whose id {first} gave to {added}"
             case Kind.CELL if entry.is_part_list:
                 text = f"{first} and {second} both changed the {column} of {self.phrase(row)}"
             case Kind.CELL if entry.is_unconverted:

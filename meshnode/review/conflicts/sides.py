@@ -103,7 +103,7 @@ def clashing_columns(entry: Conflict) -> list[str]:
 def card_sides(causes: Causes, group: Group) -> list[CardSide]:
     """Format the versions of a group."""
     lead = group.lead
-    if lead.detail.is_unchecked_row:
+    if lead.detail.is_unchecked_row or lead.detail.is_leftover:
         return []
     if lead.detail.is_rival_child:
         side = CardSide(heading=f"{causes.device(lead.write)}'s {causes.noun(lead.row)}", written_ms=_time(lead.write))

@@ -3,6 +3,7 @@
 import pytest
 
 from sim.identity import actions
+from sim.identity.cells import Cell, Parent
 from sim.identity.histories import apart
 from sim.identity.run import play
 
@@ -21,6 +22,28 @@ def test_a_leftover_does_not_join_the_row_that_another_device_gave_its_id(row_id
         await mesh.execute(a, f"UPDATE items SET list = {row_id}")
         await actions.sync(mesh, a)
         assert [(row["title"], row["list"]) for row in mesh.rows(b)["items"]] == [("Milk", row_id)]
+
+    assert play(history, "dangling").findings == []
+
+
+@pytest.mark.parametrize(("choice", "reference"), [("link", 40), ("keep", -1073741864)])
+@pytest.mark.parametrize("decider", [0, 1])
+def test_a_child_that_came_before_another_device_added_its_parent_is_a_conflict(decider, choice, reference):
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO labels (name, tag) VALUES ('red', 100)")
+        await mesh.execute(a, "INSERT INTO items (tag, title, list) VALUES (201, 'Milk', 40)")
+        await mesh.execute(b, "INSERT INTO lists (id, tag, title) VALUES (40, 101, 'Shopping')")
+        await actions.sync(mesh, a)
+        node = mesh.devices[decider].node
+        (card,) = await node.explain_conflicts([each.id for each in await node.conflicts()])
+        assert "On a, the item “Milk” referred to a missing row, whose id b gave to “Shopping”" in card.summary
+        assert "1073741864" not in str(card)
+        mesh.log.record_possible_writes("a", [Cell(201, "list", Parent(101))])
+        mesh.log.reject_rows([201])
+        assert all(each.settled for each in await node.settle_conflicts(card.conflicts, choice=choice))
+        await actions.sync(mesh, a)
+        assert [mesh.rows(each)["items"][0]["list"] for each in (a, b)] == [reference, reference]
+        assert [await each.node.conflicts() for each in (a, b)] == [[], []]
 
     assert play(history, "dangling").findings == []
 

@@ -21,14 +21,14 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from meshnode.app_files.adoption.row_identity.parents import parent_key
-from meshnode.app_files.adoption.showing import visibility
+from meshnode.app_files.adoption.showing import leftovers, visibility
 from meshnode.app_files.adoption.showing.visibility import World
 from meshnode.app_files.adoption.state import base_rows, references
 from meshnode.app_files.adoption.state.base_rows import BaseRow, Hidden, Role, Verdict
 from meshnode.app_files.adoption.state.shown_parents import referable
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.tables import Reference, differing
-from meshnode.store.tables import row_states, token_keys
+from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId, by_table
 from meshnode.store.tables.queries import key_of
 
@@ -92,7 +92,7 @@ class AffectedRows:
             if differs:
                 changed.append((row, old, new))
             # A row that stays hidden or lacks a parent may need another repair, or another text in its conflict.
-            has_problem = verdict and (verdict.unmet or verdict.base.hidden)
+            has_problem = verdict and (verdict.unmet or verdict.base.hidden or leftovers.is_parked(verdict.base))
             was_decided_earlier = row in self.after
             if differs or row in incoming or was_decided_earlier or has_problem:
                 decided.append(row)
@@ -107,8 +107,12 @@ class AffectedRows:
 
 
 def _may_have_conflict(verdict: Verdict) -> bool:
-    base = verdict.base
-    return bool(verdict.unmet or base.hidden or base.problem or base.outdated or base.unconverted)
+    return bool(verdict.unmet) or has_conflict(verdict.base)
+
+
+def has_conflict(base: BaseRow) -> bool:
+    """Return whether a row is hidden, is shown in another version than the store's, or has missed a migration."""
+    return bool(base.hidden or base.problem or base.outdated or base.unconverted or leftovers.is_parked(base))
 
 
 def missing_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Reference]:
@@ -267,17 +271,11 @@ class _Region:
                         yield row, reference.cell
 
     def _leftovers(self, rows: Mapping[RowId, BaseRow]) -> Iterator[tuple[RowId, str]]:
-        """Yield the row and cell of each dangling reference to an id that a row has now.
-
-        A device that inserts a row under such an id gives it the children in its own file, so these were unseen there.
-        """
+        """Yield the row and cell of each dangling reference to an id that a row has now."""
         for row, base in rows.items():
             for reference in self._workspace.tables[row.table_no].app.references:
-                parents = self._workspace.parent_table(reference)
-                if parents.is_numbered and (row_id := references.dangling_id(reference, base.mesh_row)):
-                    holders = token_keys.rows_with_id(self._tx, parents.no, parents.key_names[0], row_id)
-                    if any(state.exists for _, state in holders):
-                        yield row, reference.cell
+                if leftovers.holder(self._workspace, reference, base):
+                    yield row, reference.cell
 
     def _outside(self, rows: Iterable[RowId]) -> list[RowId]:
         return [row for row in dict.fromkeys(rows) if row.table_no in self._group and row not in self.rows]

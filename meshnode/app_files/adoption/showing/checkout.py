@@ -20,13 +20,14 @@ from meshnode.app_files.adoption.row_identity import id_clashes
 from meshnode.app_files.adoption.row_identity.parents import parent_key
 from meshnode.app_files.adoption.showing import (
     doubtful_rows,
+    leftovers,
     set_back,
     unconverted,
     unique_choices,
     visibility,
     wrong_totals,
 )
-from meshnode.app_files.adoption.showing.affected_rows import AffectedRows
+from meshnode.app_files.adoption.showing.affected_rows import AffectedRows, has_conflict
 from meshnode.app_files.adoption.showing.arrivals import Arrivals, awaiting_rows, end_wait
 from meshnode.app_files.adoption.showing.batches import next_batch, pages
 from meshnode.app_files.adoption.showing.created_tables import TableWaits
@@ -181,8 +182,7 @@ def _record_hidden(workspace: Workspace, affected: AffectedRows, repairs: Repair
     awaiting = awaiting_rows(workspace, affected, repairs.expected)
     for row, base in affected.after.items():
         before, detail = affected.before[row], None
-        # A shown row has a conflict too if the store's version is invalid, or has values from before a migration.
-        if base is not None and (base.hidden or base.problem or base.outdated or base.unconverted):
+        if base is not None and has_conflict(base):
             detail = describe(workspace, row, base, affected.verdicts[row].missing)
             # An orphan that was never shown may get its parent in a later batch.
             if base.hidden is Hidden.ORPHAN and (before is None or before.hidden) and result.more:
@@ -280,6 +280,8 @@ def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Refe
     stored = store_rows.load(workspace.tx, table, row.key)
     if stored is None or base.hidden is Hidden.DELETED:
         return None
+    if not (base.hidden or base.problem or base.outdated or base.unconverted):
+        return leftovers.describe(workspace, table, base, stored)
     if not (base.hidden or base.problem or base.outdated):
         name = base.unconverted[0]
         missed = Version(stored.newest([name]), base.mesh_row.get(name))
