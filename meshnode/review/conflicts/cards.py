@@ -23,7 +23,7 @@ from meshnode.model.conflict import Kind, Side, Status
 from meshnode.model.formatting import key_text, pluralize, quoted
 from meshnode.model.tokens import without_internal
 from meshnode.review.conflicts import counting, moved_edits, resolution
-from meshnode.review.conflicts.causes import DELETED, Group
+from meshnode.review.conflicts.causes import DELETED, REWRITTEN, Group
 from meshnode.review.conflicts.part_versions import PartVersion
 from meshnode.review.conflicts.plans import Pick, Plan, Scope, dismiss, shown_descendants
 from meshnode.review.conflicts.sides import Candidate, candidates, card_sides, clashing_columns, is_gone
@@ -444,6 +444,9 @@ class Card:
         elif resolution.discarding_cells(self._scope.context, causes.tx, deletes) is not None:
             keep_label, delete_label = "Apply the edit", "Discard the edit"
             keep = delete = f"Keeps {self._phrase}, which was created again,"
+        elif self._removal is REWRITTEN:
+            keep_label, delete_label = "Keep both", "Discard the edit"
+            keep, delete = f"Brings back {self._phrase} beside the rewritten one", "Keeps only the rewritten one"
         elif self._removal is not DELETED:  # but the new key cannot take the edit
             keep_label, delete_label = "Keep the old key", "Give up the old key"
             keep = f"Shows {self._phrase} as a separate row under its old key"

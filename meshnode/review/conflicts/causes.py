@@ -24,7 +24,7 @@ from meshnode.model.membership import Membership
 from meshnode.model.row_names import readable_name
 from meshnode.model.schema_records import MergeRule
 from meshnode.model.site import short_text
-from meshnode.model.tokens import is_part_list, without_internal
+from meshnode.model.tokens import before_token, is_part_list, without_internal
 from meshnode.review.conflicts import versions
 from meshnode.review.conflicts.labels import Labels
 from meshnode.review.conflicts.rows_behind import RowsBehind
@@ -75,6 +75,7 @@ class Removal(NamedTuple):
 
 DELETED: Final = Removal()
 _MOVED: Final = Removal("changed the key of", "given another key")
+REWRITTEN: Final = Removal("rewrote", "rewritten")  # its id has another token, so it may be another row's
 _UNKNOWN: Final = Removal("deleted or changed the key of", "deleted or given another key")
 
 
@@ -437,6 +438,8 @@ class Causes:
             return DELETED
         if found.written is None or found.written == row.key:
             return DELETED
+        if found.is_marked and before_token(found.written) == before_token(row.key):
+            return REWRITTEN
         if found.is_marked:
             return _MOVED._replace(new_key=key_text(without_internal(queries.key_of(found.written))))
         return DELETED if found.is_logged else _UNKNOWN

@@ -58,7 +58,7 @@ def find_cell(workspace: Workspace, causes: Causes, entry: Conflict) -> RowId | 
     table, state = workspace.tables.get(entry.row.table_no), row_states.get(workspace.tx, *entry.row)
     if entry.kind is not Kind.CELL or table is None or state is None or state.exists:
         return None
-    key = trace_key(workspace, table, entry.row.key)
+    key = trace_key(workspace, table, entry.row.key, certain=True)
     if not isinstance(key, bytes) or causes.is_missing(RowId(table.no, key)):
         return None
     stored = stored_row(workspace.tx, table, key)
@@ -89,7 +89,7 @@ def _is_signed_edit(entry: Conflict) -> bool:
 def _last_move(workspace: Workspace, row: RowId, heads: RowHeads) -> tuple[Write, bytes] | None:
     """Return the delete that changed a row's key, and the present key. Return None if the old one was used again."""
     for delete in (each for each in heads.writes if each.kind is WriteKind.DELETE):
-        key = trace_key(workspace, workspace.tables[row.table_no], row.key, delete.rank)
+        key = trace_key(workspace, workspace.tables[row.table_no], row.key, delete.rank, certain=True)
         if isinstance(key, bytes) and key != row.key:
             return None if _is_used_again(heads, delete) else (delete, key)
     return None

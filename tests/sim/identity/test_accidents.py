@@ -104,6 +104,24 @@ def test_a_row_that_reused_an_id_in_a_released_file_gets_no_edit_of_the_former(m
     assert play(history, schema=Schema(autoincrement=True, migrations=((migration, "lists"),))).findings == []
 
 
+def test_choosing_an_edit_brings_its_row_back_beside_the_one_that_reused_its_id_in_a_released_file():
+    async def history(mesh):
+        a, b = await apart(mesh, INSERT.format(1, 100, "first"), INSERT.format(2, 101, "March"))
+        await actions.release(mesh, b, None)
+        await mesh.execute(b, "DELETE FROM lists WHERE id = 2", INSERT.format(2, 102, "April"))
+        await mesh.execute(a, "UPDATE lists SET extra = 'Paid' WHERE id = 2")
+        await actions.sync(mesh, a)
+        (conflict,) = await a.node.conflicts()
+        (card,) = await a.node.explain_conflicts([conflict.id])
+        assert card.summary == "b rewrote the list “Invoice” while a edited it."
+        async with a.isolated():
+            await mesh.choose(a, conflict, conflict.ours)
+        await actions.sync(mesh, a)
+        assert {row["tag"]: row["extra"] for row in mesh.rows(b)["lists"]} == {100: None, 101: "Paid", 102: None}
+
+    assert play(history).findings == []
+
+
 @pytest.mark.parametrize("has_arrived", [False, True])
 def test_a_line_of_a_list_that_reused_an_id_in_a_released_file_gets_no_edit_of_the_former(has_arrived):
     async def history(mesh):

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from itertools import permutations
 
 from meshnode.app_files.adoption.row_identity import key_changes
+from meshnode.app_files.adoption.row_identity.key_changes import Fate
 from meshnode.app_files.adoption.state import file_conflicts, references, store_rows
 from meshnode.app_files.adoption.state.base_rows import Hidden
 from meshnode.app_files.adoption.state.file_conflicts import Version
@@ -42,7 +43,8 @@ def _list_among(workspace: Workspace, row: RowId, deletes: list[Write]) -> None:
     if any(isinstance(key_changes.trace(workspace, table, key), bytes) for key in survivors):
         return  # changing a row's key also deletes its hidden duplicates
     for own, other in permutations(deletes, 2):
-        if own.site == site != other.site and key_changes.may_have_deleted(workspace, table, row.key, own.rank):
+        is_ours = own.site == site != other.site
+        if is_ours and key_changes.trace(workspace, table, row.key, own.rank, certain=True) is Fate.DELETED:
             list_missed_delete(workspace, row, Version(own.rank, None), other.rank)
 
 

@@ -136,10 +136,13 @@ def with_duplicates(
 # --- The other devices
 
 
-def trace(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank | None = None) -> bytes | Fate:
+def trace(
+    workspace: Workspace, table: BoundTable, key: bytes, delete: Rank | None = None, *, certain: bool = False
+) -> bytes | Fate:
     """Return the key that a deleted row has now, through any number of changes, or else what became of it.
 
-    `delete` is the row's delete to start from, by default its `deciding_delete`.
+    `delete` is the row's delete to start from, by default its `deciding_delete`. If the result must be `certain`, a row
+    counts as deleted once it `may_be_other_row`.
     """
     seen = set()
     while key not in seen:
@@ -154,6 +157,8 @@ def trace(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank | No
             new_key = starter_lists.successor(workspace, table, key) or new_key
         if isinstance(new_key, Fate):
             return new_key
+        if certain and may_be_other_row(workspace, table, key, new_key):
+            return Fate.DELETED
         new_state = row_states.get(workspace.tx, table.no, new_key)
         if new_state and new_state.exists:
             return new_key
@@ -178,13 +183,6 @@ def may_be_other_row(workspace: Workspace, table: BoundTable, key: bytes, new_ke
     """Return whether a row has only got another token, as in a released file that may have deleted it for another."""
     has_other_id = differing(key_of(key), key_of(new_key), table.app.key_names)
     return not (has_other_id or starter_lists.successor(workspace, table, key))
-
-
-def may_have_deleted(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank) -> bool:
-    """Return whether a `delete` may have ended a row, rather than given it a key that it still has."""
-    new_key = _key_after_delete(workspace, table, key, delete)
-    is_in_doubt = isinstance(new_key, bytes) and may_be_other_row(workspace, table, key, new_key)
-    return is_in_doubt or trace(workspace, table, key, delete) is Fate.DELETED
 
 
 def renumbered(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank) -> bytes | None:

@@ -38,10 +38,8 @@ def moved_parent(workspace: Workspace, reference: Reference, child: BaseRow) -> 
     old = None if key is None else store_rows.load(workspace.tx, table, key)
     if key is None or old is None or old.whole:  # a key change deletes the row under its old key
         return None
-    new_key = key_changes.trace(workspace, table, key)
-    if not isinstance(new_key, bytes) or key_changes.may_be_other_row(workspace, table, key, new_key):
-        return None
-    new = store_rows.load(workspace.tx, table, new_key)
+    new_key = key_changes.trace(workspace, table, key, certain=True)
+    new = store_rows.load(workspace.tx, table, new_key) if isinstance(new_key, bytes) else None
     return new.values if new and new.whole else None
 
 
