@@ -1,10 +1,15 @@
 """The interface through which services keep adopted files current, and its implementation for a node without any."""
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
-from typing import Final, Protocol
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, Protocol
 
 from meshnode.home.database_file import DatabaseFile
+
+if TYPE_CHECKING:  # read-only commands do not load the engine
+    from meshnode.engine.apply.local_changes import LocalChange
+    from meshnode.engine.core.context import Context
+    from meshnode.store.sqlite.database import Tx
 
 FLUSH_S: Final = 5.0  # how long a call waits for a file that has a backlog
 
@@ -40,6 +45,9 @@ class Files(Protocol):
     def refuses_edit(self, table_no: int, row: Mapping[str, object], cells: Mapping[str, object]) -> bool:
         """Return whether these cells would make a valid row break a constraint of its file."""
 
+    def rest_of_versions(self, context: Context, tx: Tx, changes: Sequence[LocalChange]) -> list[LocalChange]:
+        """Return the writes that make these changes whole versions of the parts that they touch."""
+
     def dropped_columns(self, table_no: int, names: set[str]) -> set[str]:
         """Return those of a table's columns that its file lacks since a migration. The store keeps them."""
 
@@ -65,6 +73,9 @@ class NoFiles:
 
     def refuses_edit(self, table_no: int, row: Mapping[str, object], cells: Mapping[str, object]) -> bool:
         return False
+
+    def rest_of_versions(self, context: Context, tx: Tx, changes: Sequence[LocalChange]) -> list[LocalChange]:
+        return []
 
     async def note_blob_writes(self) -> None:
         pass

@@ -74,7 +74,9 @@ class AppService:
             context = engine.context
 
             def work(tx: Tx) -> WrittenView:
-                receipt = receipt_of(context, self._runtime.files, tables, write_transaction(context, tx, planned))
+                receipt = receipt_of(
+                    context, self._runtime.files, tables, write_transaction(context, tx, self._runtime.files, planned)
+                )
                 return WrittenView(receipt=receipt, epoch=changes.current_epoch(tx).hex())
 
             return context.transact(work)

@@ -18,12 +18,14 @@ from meshnode.api.views.common import AdoptedFileView, parse_class, parse_table,
 from meshnode.app_files.adoption import status
 from meshnode.app_files.adoption.adopting import backups, joining, lifecycle, moved_files, preview, store_move
 from meshnode.app_files.adoption.adopting.lifecycle import Request
+from meshnode.app_files.adoption.authoring import node_parts
 from meshnode.app_files.adoption.profiles import catalog
 from meshnode.app_files.adoption.rounds.follower import Follower, LoopHost, SharedState
 from meshnode.app_files.adoption.rounds.working_copy import Step
 from meshnode.app_files.adoption.state.session import Session
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.row_checks import RowChecks
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import PolicyChange, set_class
 from meshnode.errors import BusyError, NotFoundError, StoreError, UsageError
@@ -381,6 +383,12 @@ class AdoptionService:
             shown = {**checks.defaults, **row}
             return bool(checks.problem({**shown, **cells})) and not checks.problem(shown)
         return False
+
+    def rest_of_versions(self, context: Context, tx: Tx, changes: Sequence[LocalChange]) -> list[LocalChange]:
+        """Return the writes that make these changes whole versions of the parts that they touch."""
+        sessions = (each.copy.session for each in list(self._followers.values()))
+        with_parts = (each.workspace(context, tx) for each in sessions if any(x.app.part_of for x in each.tables))
+        return [change for each in with_parts for change in node_parts.rest_of_versions(each, changes)]
 
     def dropped_columns(self, table_no: int, names: set[str]) -> set[str]:
         """Return those of a table's columns that its file lacks since a migration. The store keeps them."""

@@ -45,6 +45,7 @@ from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.token_keys import birth_token, complete_key, shows_deleted_row
 
 type Store = Callable[[str | bytes], LargeValue]
+type Further = Callable[[Context, Tx, Sequence[LocalChange]], Sequence[LocalChange]]
 
 _DROP_MESSAGES = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # messages by drop reason
 
@@ -57,12 +58,14 @@ def write_changes(
     changeset: bool = False,
     ends_undo: bool = True,
     checks_triggers: bool = True,
+    further: Further | None = None,
 ) -> list[Event]:
     """Sign and apply one event per change, in order. Raises if any change is invalid, so that none is committed.
 
     With `changeset`, adopted files show the events together or not at all. With `ends_undo`, an application can no
     longer undo its earlier commits to a file that has one of these tables. With `checks_triggers`, no change may need
-    an application's trigger to write synced rows.
+    an application's trigger to write synced rows. `further` returns more changes, to be signed in one changeset with
+    these.
     """
     key = context.key
     if key is None:
@@ -84,7 +87,8 @@ def write_changes(
     if checks_triggers:
         skipped_triggers.check(context, tx, changes)
     now_ms, store = context.env.wall_ms(), partial(_store_within_quota, tx)
-    timed = list(_with_ancestry(context, tx, zip(repeat(now_ms), changes), API_VIEW))
+    added = further(context, tx, changes) if further else ()
+    timed = list(_with_ancestry(context, tx, zip(repeat(now_ms), chain(changes, added)), API_VIEW))
     # Ancestry can add events, such as the annotation before a delete. They must be shown together with their change.
     if changeset or len(timed) > len(changes):
         drafts = list(_draft_changeset(context, timed, store, context.next_position))

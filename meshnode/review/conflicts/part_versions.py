@@ -42,7 +42,7 @@ class PartVersion:
         self.parent_numbers = {name: value for name, value in numbers.items() if name in signed}
 
     def is_shown(self) -> bool:
-        """Return whether the parent has exactly these parts. The API writes parts without their list."""
+        """Return whether the parent has exactly these parts. A device without the file writes no list."""
         workspace = self._workspace
         differences = (file_resolution.write_version(workspace, *each, confirms=True) for each in self._parts.items())
         return not (any(differences) or any(map(self._take_out, self._others)))

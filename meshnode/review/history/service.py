@@ -27,6 +27,7 @@ from meshnode.model.hlc import Span
 from meshnode.review.history.revert_plan import CHANGED_SINCE, RevertStep
 from meshnode.review.history.revert_scope import FIRST_ROW, Orphans, RevertRequest, RevertScope, Tally
 from meshnode.review.history.transactions import in_spans
+from meshnode.runtime.files import Files
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import key_marks
@@ -86,7 +87,7 @@ class RevertService:
         hidden = await runtime.storage.read(_count_hidden_rows)
         tally, batch, more = await runtime.storage.read_isolated(partial(next_batch, FIRST_ROW, None))
         while batch:
-            for row in await runtime.transact(partial(_write_batch, batch)):
+            for row in await runtime.transact(partial(_write_batch, batch, runtime.files)):
                 tally.add(row)
             if not more:
                 break
@@ -120,7 +121,7 @@ class RevertService:
 
         def write(context: Context, tx: Tx) -> Span:
             before = context.clock
-            for row in _write_batch(steps, context, tx, ends_undo=False):
+            for row in _write_batch(steps, runtime.files, context, tx, ends_undo=False):
                 _check_reverted(row)  # it may have changed since the plan
                 tally.add(row)
             return before, context.clock
@@ -145,7 +146,7 @@ def _check_reverted(row: RevertedRow) -> None:
 
 
 def _write_batch(
-    batch: Sequence[Sequence[RevertStep]], context: Context, tx: Tx, *, ends_undo: bool = True
+    batch: Sequence[Sequence[RevertStep]], files: Files, context: Context, tx: Tx, *, ends_undo: bool = True
 ) -> list[RevertedRow]:
     """Write the rows that have not changed since they were planned, as one changeset.
 
@@ -171,7 +172,8 @@ def _write_batch(
     if changes:
         # `RevertScope` has checked that the triggers' writes are reverted too, but one may have been skipped since.
         has_skipped = any(each.action == "skip" for each in rows)
-        write_changes(context, tx, changes, changeset=True, ends_undo=ends_undo, checks_triggers=has_skipped)
+        write = partial(write_changes, changeset=True, further=files.rest_of_versions)
+        write(context, tx, changes, ends_undo=ends_undo, checks_triggers=has_skipped)
     return rows
 
 

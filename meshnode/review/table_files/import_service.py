@@ -57,7 +57,7 @@ class ImportService:
         """Write rows and roll them back, so that the table's constraints are checked."""
 
         def attempt(context: Context, tx: Tx) -> None:
-            _write(context, tx, table, rows)
+            self._write(context, tx, table, rows)
             raise _RollBackError
 
         with suppress(_RollBackError):
@@ -74,7 +74,7 @@ class ImportService:
             for batch in file.batches():
                 if abandoned.is_set() or self._runtime.closed:
                     raise ClosedError("the import was stopped, and no row was written")
-                _write(context, tx, report.table, [row for _, row in batch])
+                self._write(context, tx, report.table, [row for _, row in batch])
                 report.rows += len(batch)
 
         writing = asyncio.ensure_future(self._runtime.transact(write_all))
@@ -94,8 +94,7 @@ class ImportService:
             abandoned.set()  # cancelling cannot stop the writer thread, so `write_all` checks this
             await asyncio.gather(writing, return_exceptions=True)
 
-
-def _write(context: Context, tx: Tx, table: str, rows: Sequence[RowChange]) -> None:
-    schema, name = parse_table(table)
-    changes = [LocalChange(schema, name, row.key, row.columns) for row in rows]
-    write_changes(context, tx, changes_to_import(context, tx, changes))
+    def _write(self, context: Context, tx: Tx, table: str, rows: Sequence[RowChange]) -> None:
+        schema, name = parse_table(table)
+        changes = changes_to_import(context, tx, [LocalChange(schema, name, row.key, row.columns) for row in rows])
+        write_changes(context, tx, changes, further=self._runtime.files.rest_of_versions)

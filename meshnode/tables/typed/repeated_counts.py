@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from meshnode.engine.apply.local_writes import require_table
 from meshnode.engine.core.context import Context
 from meshnode.model.event import Event, Scalar
+from meshnode.runtime.files import Files
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.counted_columns import CountedColumns
 from meshnode.store.tables.definition import ReplicatedTable
@@ -21,13 +22,13 @@ from meshnode.tables.typed.row_writes import Intent, RequestedWrite, write_rows
 from meshnode.tables.typed.where import named_key
 
 
-def write_transaction(context: Context, tx: Tx, writes: Sequence[RequestedWrite]) -> list[Event]:
+def write_transaction(context: Context, tx: Tx, files: Files, writes: Sequence[RequestedWrite]) -> list[Event]:
     """Apply the writes atomically, and return their events."""
     events = []
     while len(writes) > 1 and any(each.base for each in writes):
         first, writes = _split(context, tx, writes)
-        events += write_rows(context, tx, first)
-    return events + write_rows(context, tx, writes)
+        events += write_rows(context, tx, files, first)
+    return events + write_rows(context, tx, files, writes)
 
 
 def _split(

@@ -151,7 +151,7 @@ def check_one_base(rows: Sequence[object], base: object) -> None:
         raise UsageError("`base` goes with exactly one row; to save several, upsert each in a transaction")
 
 
-def write_rows(context: Context, tx: Tx, writes: Sequence[RequestedWrite]) -> list[Event]:
+def write_rows(context: Context, tx: Tx, files: Files, writes: Sequence[RequestedWrite]) -> list[Event]:
     """Apply the writes in order, atomically. An upsert that changes nothing produces no event.
 
     The rows are compared and written in the same transaction, so no other write can intervene.
@@ -161,7 +161,7 @@ def write_rows(context: Context, tx: Tx, writes: Sequence[RequestedWrite]) -> li
     # Two edits of a cell with a merge rule are combined into the later one, which can leave the earlier one empty.
     # A change without a `view` is not such an edit, and stays even without columns.
     changes = [each for each in changes if each.columns != {} or each.view is None]
-    events = write_changes(context, tx, changes, changeset=True) if changes else []
+    events = write_changes(context, tx, changes, changeset=True, further=files.rest_of_versions) if changes else []
     # Record conflicts with the values that were overwritten unseen. That needs the new events, so it comes last.
     plan.unseen.record()
     return events

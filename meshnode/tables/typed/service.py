@@ -208,7 +208,8 @@ class TableService:
         tables = [table_text(each.schema, each.table) for each in writes]
 
         def write(context: Context, tx: Tx) -> Receipt:
-            return receipt_of(context, self._runtime.files, tables, write_transaction(context, tx, writes))
+            files = self._runtime.files
+            return receipt_of(context, files, tables, write_transaction(context, tx, files, writes))
 
         return await self._runtime.transact(write, rows_of={(each.schema, each.table) for each in writes})
 
@@ -225,8 +226,9 @@ class TableService:
         """Sign changes to one table. `rows_of` allows a group commit, and skips unrelated adopted files."""
 
         def write(context: Context, tx: Tx) -> Receipt:
-            events = write_changes(context, tx, list(prepare(context, tx, changes)))
-            return receipt_of(context, self._runtime.files, [table], events)
+            files = self._runtime.files
+            events = write_changes(context, tx, list(prepare(context, tx, changes)), further=files.rest_of_versions)
+            return receipt_of(context, files, [table], events)
 
         return await self._runtime.transact(write, rows_of={(each.schema, each.table) for each in changes})
 

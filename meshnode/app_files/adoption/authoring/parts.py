@@ -6,7 +6,7 @@ brings back those that only the earlier one deleted. `repairing/lost_parts.py` r
 inserted. Every step leaves a conflict, and `review/conflicts/part_versions.py` decides those together.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
@@ -50,14 +50,19 @@ def _changed_parents(workspace: Workspace, table: BoundTable, reference: Referen
 
 def _queue_version(workspace: Workspace, table: BoundTable, row: RowId, parent: BaseRow, at_ms: int) -> None:
     parts = shown_parts(workspace, table, parent)
-    values = {key: {name: base.mesh_row.get(name) for name in table.app.columns} for (_, key), base in parts.items()}
-    listed = {part_list_name(table.app.name): part_lists.encode(table.schema, table.name, values)}
+    listed = list_cell(table, {key: base.mesh_row for (_, key), base in parts.items()})
     changes = [(each, base, _signing(base, table.app.columns)) for each, base in parts.items()]
     base_rows.replace_all(workspace.tx, changes)
     current = base_rows.get(workspace.tx, row) or parent  # it may be one of its own parts
     numbers = parent_numbers(workspace, workspace.tables[row.table_no], current.mesh_row)
     base_rows.replace(workspace.tx, row, current, _signing(current, numbers, listed))
     workspace.enqueue_all((each, Queue.WRITTEN, at_ms) for each in (*parts, row))
+
+
+def list_cell(table: BoundTable, parts: Mapping[bytes, Values]) -> dict[str, bytes]:
+    """Return the cell in which a parent lists these rows, which are given by their encoded keys."""
+    values = {key: {name: row.get(name) for name in table.app.columns} for key, row in parts.items()}
+    return {part_list_name(table.app.name): part_lists.encode(table.schema, table.name, values)}
 
 
 def _signing(base: BaseRow, columns: Iterable[str], lists: dict[str, bytes] | None = None) -> BaseRow:

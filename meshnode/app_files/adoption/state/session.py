@@ -174,9 +174,12 @@ class Session:
             return self.update(lambda workspace, _state: job(workspace))
         return self._transact(job)
 
+    def workspace(self, context: Context, tx: Tx) -> Workspace:
+        return Workspace(context, tx, self.file_no, self.tables, self.bindings, self._version)
+
     def _transact[T](self, job: Callable[[Workspace], T]) -> T:
         def run(context: Context, tx: Tx) -> T:
-            return job(Workspace(context, tx, self.file_no, self.tables, self.bindings, self._version))
+            return job(self.workspace(context, tx))
 
         if self._shared is None:
             return self.host.transact(run)

@@ -6,6 +6,7 @@ import pytest
 from support.own_database import has_logged, sql, sync_status, until
 from support.working_copies import agreed, listed, migrate, sync, with_profile
 
+from meshnode import ImportOptions
 from meshnode.errors import UsageError
 from meshnode.review.conflicts import grouping
 from meshnode.review.conflicts.causes import Causes
@@ -283,17 +284,71 @@ def test_a_part_that_was_removed_as_lost_returns_with_its_authors_next_version(t
     assert (people(members), listed(members)) == (["Ann", "Bob", "Di"], [])
 
 
-def test_a_losing_version_is_counted_as_one_card_and_outlasts_compaction(tmp_path):
-    profile = tmp_path / "bills.toml"
+def open_databases(mesh, folder, key):
+    profile = folder / "bills.toml"
     profile.write_text(PROFILE)
+    a, b = (node.database(folder / f"{number}.db", profile=profile) for number, node in enumerate(mesh))
+    for db in (a, b):
+        with db.migration():
+            sql(db, BILLS, SHARES[key])
+    sql(a, *ROWS.split(";"))
+    mesh.wait_synced()
+    return a, b
+
+
+def remove_cy(way, node, db, folder):
+    (key,) = ({"id": each} for (each,) in sql(db, "SELECT id FROM shares WHERE person = 'Cy'"))
+    match way:
+        case "undo":
+            db.undo()
+        case "revert":
+            node.revert(transaction=node.activity(limit=1).transactions[0].id)
+        case "remove":
+            node.remove("shares", key)
+        case "put":
+            node.put("shares", key, {"bill": 2}, base={"bill": 1})
+        case "import":
+            (folder / "shares.csv").write_text(f"id,bill\n{key['id']},2\n")
+            list(node.import_table("shares", folder / "shares.csv", ImportOptions(atomic=True)))
+
+
+@pytest.mark.parametrize("way", ["undo", "revert", "remove", "put", "import"])
+def test_a_write_through_the_node_is_a_whole_version_too(tmp_path, way):
     with BlockingLocalMesh("desk", "lap") as mesh:
         desk, lap = mesh
-        a, b = (node.database(tmp_path / f"{number}.db", profile=profile) for number, node in enumerate(mesh))
-        for db in (a, b):
-            with db.migration():
-                sql(db, BILLS, SHARES["natural key"])
-        sql(a, *ROWS.split(";"))
+        a, b = open_databases(mesh, tmp_path, "numbered")
+        sql(a, "INSERT INTO shares (bill, person) VALUES (1, 'Cy')")
         mesh.wait_synced()
+        mesh.partition()
+        remove_cy(way, desk, a, tmp_path)
+        sql(b, "DELETE FROM shares WHERE bill = 1 AND person <> 'Cy'")
+        mesh.heal()
+        mesh.wait_synced()
+        (conflict,) = (each for each in lap.conflicts() if each.table == "bills")
+        assert sql(a, PEOPLE) == sql(b, PEOPLE) == [("Cy",)]
+
+        lap.resolve_conflict(conflict.id, prefer="desk")
+        mesh.wait_synced()
+        assert (sql(a, PEOPLE), desk.conflicts(), lap.conflicts()) == ([("Ann",), ("Bob",)], [], [])
+
+
+def test_undo_and_redo_of_parts_in_turn_are_no_conflict(tmp_path):
+    with BlockingLocalMesh("desk", "lap") as mesh:
+        a, b = open_databases(mesh, tmp_path, "numbered")
+        before = sql(a, ALL)
+        sql(a, "UPDATE shares SET cents = 300", "UPDATE bills SET total = 600 WHERE id = 1")
+        sql(a, "DELETE FROM shares WHERE bill = 1", "DELETE FROM bills WHERE id = 1")
+        after = sql(a, ALL)
+        for action, rows in ((a.undo, before), (a.redo, after)):
+            action(), action()
+            mesh.wait_synced()
+            assert (sql(b, ALL), [node.conflicts() for node in mesh]) == (rows, [[], []])
+
+
+def test_a_losing_version_is_counted_as_one_card_and_outlasts_compaction(tmp_path):
+    with BlockingLocalMesh("desk", "lap") as mesh:
+        desk, lap = mesh
+        a, b = open_databases(mesh, tmp_path, "natural key")
         mesh.partition()
         sql(a, "INSERT INTO shares (bill, person) VALUES (1, 'Cy')")
         until(lambda: has_logged(desk, "Cy"))
