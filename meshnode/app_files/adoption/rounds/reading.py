@@ -286,7 +286,7 @@ class FileReader:
         if self._released_edits_ms:
             return True
         is_unwatched = reason is Scan.REBUILT and not (self._migrated and self._migrated.is_declared)
-        return is_unwatched and self._has_children(table)
+        return is_unwatched and rewrites.has_children(table, self._session.tables)
 
     def _count_reused_ids(self, table: BoundTable) -> int:
         """Count the rows above the last unchanged one, since only the highest ids are used again."""
@@ -297,11 +297,10 @@ class FileReader:
                 return rows + unchanged
             rows += len(page)
         # A migration that has changed every row has converted them, but a single parent is too little evidence.
-        is_converted = self._migrated and (rows >= REWRITTEN_ROWS or not self._has_children(table))
+        is_converted = self._migrated and (
+            rows >= REWRITTEN_ROWS or not rewrites.has_children(table, self._session.tables)
+        )
         return 0 if is_converted else rows
-
-    def _has_children(self, table: BoundTable) -> bool:
-        return self._session.run(partial(rewrites.has_children, table=table))
 
     def _read_reused_ids(self, table: BoundTable, rows: list[FileRow], workspace: Workspace) -> None:
         with self._stale_writes_listed(workspace, table, rows):

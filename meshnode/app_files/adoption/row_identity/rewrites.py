@@ -42,11 +42,12 @@ def unwatched_write(workspace: Workspace, table: BoundTable) -> Write:
 
     Only a new row keeps another device's new children away, but no rule can merge that device's edits into it.
     """
-    return Write.EVERY_CELL if workspace.merge_rules(table) and not has_children(workspace, table) else Write.NEW_ROW
+    can_merge = workspace.merge_rules(table) and not has_children(table, workspace.tables.values())
+    return Write.EVERY_CELL if can_merge else Write.NEW_ROW
 
 
-def has_children(workspace: Workspace, table: BoundTable) -> bool:
-    return any(each.parent == table.app.name for other in workspace.tables.values() for each in other.app.references)
+def has_children(table: BoundTable, tables: Iterable[BoundTable]) -> bool:
+    return any(each.parent == table.app.name for other in tables for each in other.app.references)
 
 
 def is_unchanged(workspace: Workspace, table: BoundTable, base: BaseRow, values: Values) -> bool:
