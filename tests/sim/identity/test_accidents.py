@@ -135,6 +135,25 @@ def test_a_line_of_a_list_that_reused_an_id_in_a_released_file_gets_no_edit_of_t
     assert play(history).findings == []
 
 
+@pytest.mark.parametrize("has_arrived", [False, True])
+@pytest.mark.parametrize("is_later", [False, True])
+@pytest.mark.parametrize("write", ["DELETE FROM lines", "DELETE FROM lists", "UPDATE lines SET note = 'Oat'"])
+def test_a_write_to_a_line_is_kept_when_a_released_file_has_edited_its_list(write, is_later, has_arrived):
+    async def history(mesh):
+        a, b = await apart(mesh, INSERT.format(1, 101, "March"), LINE.format(1, 201))
+        await actions.release(mesh, b, None)
+        steps = [(a, write), (b, "UPDATE lists SET extra = 'Paid'")]
+        for device, statement in reversed(steps) if is_later else steps:
+            await mesh.execute(device, statement)
+            await asyncio.sleep(1)
+        if has_arrived:
+            await send_bundle(mesh, a, b)
+        await b.adopt()
+        await b.flush()
+
+    assert play(history).findings == []
+
+
 def test_an_edited_line_in_a_backup_stays_apart_from_that_of_a_later_list_with_the_same_id():
     async def history(mesh):
         a, b = await paired(mesh, INSERT.format(1, 101, "March"), LINE.format(1, 201))

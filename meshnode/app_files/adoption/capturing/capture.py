@@ -198,7 +198,8 @@ class Capture:
             self._page.flush()
         if note is None:  # a scan has read it
             if self._is_released and rewrites.has_new_parent(workspace, table.app.key_references, base, values):
-                return Write.NEW_ROW
+                # Its parent may only have been edited, so an equal row must still conflict with a concurrent delete.
+                return Write.NEW_ROW if differing(values, base.file_row, table.app.columns) else Write.EVERY_CELL
         elif (migration := self._migration_of(note)) is None or not migration.is_declared:
             if is_moved and note.deleted_ms is not None:  # an UPDATE of the key leaves no doubt
                 return Write.NEW_ROW
