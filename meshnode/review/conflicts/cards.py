@@ -556,6 +556,7 @@ class Card:
                 yield _version_option(each, f"Prefer {each.owner} on this device", effect)
             else:
                 effect = f"Gives the merged {self._noun} {each.owner} values, on every device."
+                effect += "" if each.shown else " Where that version has none, the other's value stays."
                 yield _version_option(each, f"Use {each.owner} version", effect)
 
     def _has_valid_version(self) -> bool:
