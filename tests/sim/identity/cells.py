@@ -150,7 +150,7 @@ def _values_on(conflict: ConflictView, side: SideView) -> Values:
         values = {conflict.column: side.value}
     elif side.value is None:
         values = dict.fromkeys(columns, DELETED)
-    elif conflict.kind != "write" and _has_tag(side):
+    elif conflict.kind not in ("write", "duplicate") and _has_tag(side):  # those offer only the values that they list
         values = dict.fromkeys(columns) | conflict.key | side.value  # a whole row, which is listed without its nulls
     elif _has_tag(side):
         values = conflict.key | side.value
