@@ -29,6 +29,30 @@ def test_a_cleared_cell_conflicts_with_a_delete_that_has_arrived_first():
     assert play(history, schema=Schema(migrations=(("add", "lists"),))).findings == []
 
 
+def test_a_row_that_was_deleted_before_a_rename_is_listed_as_it_comes_back():
+    async def history(mesh):
+        a, b, c = mesh.devices
+        for device in (a, b):
+            await mesh.join(device)
+        await mesh.execute(a, "INSERT INTO items (tag, note) VALUES (101, 'Cold')")
+        await actions.sync(mesh, a)
+        mesh.cut(b)
+        await mesh.execute(a, "DELETE FROM items")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "UPDATE items SET extra = 'Paid'")
+        await mesh.join(c)
+        for device in (a, c):
+            await actions.migrate(mesh, device, None)
+        await asyncio.sleep(3)
+        await actions.sync(mesh, a)
+        (conflict,) = await c.node.conflicts()
+        assert conflict.ours.value["remark"] == "Cold"
+        async with c.isolated():
+            await mesh.choose(c, conflict, conflict.ours)
+
+    assert play(history, schema=Schema(migrations=(("rename", "items"),)), devices=3).findings == []
+
+
 LIST = "INSERT INTO lists (id, tag, title) VALUES ({}, {}, '{}')"
 
 

@@ -563,7 +563,18 @@ def missing_cells(workspace: Workspace, table: BoundTable, key: bytes) -> Values
     return cells
 
 
-def corrected_copies(workspace: Workspace, row: RowId, logged: Values) -> Values:
+def last_values(workspace: Workspace, row: RowId, stored: store_rows.StoreRow, base: BaseRow | None) -> Values:
+    """Return the values with which a deleted row would come back. Former names of columns are among them too."""
+    table = workspace.tables[row.table_no]
+    logged = whole_rows.undeleted(whole_rows.history(workspace.tx, *row)) | stored.values
+    renamed = _unused_former_names(workspace, table)
+    carried = store_rows.carry_over(workspace.tx, table, stored, renamed)
+    values = {**(base.values if base else {}), **logged, **carried, **_corrected_copies(workspace, row, logged)}
+    # The row may have been deleted before a column was renamed.
+    return {name: values[former] for name, former in renamed.items() if former in values} | values
+
+
+def _corrected_copies(workspace: Workspace, row: RowId, logged: Values) -> Values:
     """Return the values that `logged` has under former names, for the columns whose last value is an outdated copy."""
     table = workspace.tables[row.table_no]
     renamed = {name: former for name, former in _unused_former_names(workspace, table).items() if former in logged}
@@ -604,13 +615,7 @@ def restore_row(
             f"children of different parents have had this key in table {table.app.name!r}: enter the values that you "
             "need in your application, and dismiss the conflict"
         )
-    renamed = workspace.known_renames(table)
-    carried = store_rows.carry_over(tx, table, stored, renamed)
-    carried |= corrected_copies(workspace, RowId(table.no, key), logged)
-    values = {**(base.values if base else {}), **logged, **carried, **(edit or {})}
-    for name, former in renamed.items():
-        if former in values and former not in table.app.columns:  # the row was deleted before the column was renamed
-            values.setdefault(name, values[former])
+    values = last_values(workspace, RowId(table.no, key), stored, base) | (edit or {})
     # An incomplete row's base has more than the log only if the file showed the whole row until the edit arrived.
     has_whole_base = base is not None and (base.hidden is not Hidden.INCOMPLETE or base.values.keys() - logged.keys())
     lacks_columns = not has_whole_base and bool(table.app.columns.keys() - values.keys())

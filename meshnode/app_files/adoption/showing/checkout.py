@@ -15,7 +15,7 @@ import msgspec
 
 from meshnode.app_files.adoption.authoring import cycles, merged_rows, moved_deletes
 from meshnode.app_files.adoption.first_contact import former_keys, missed_deletes
-from meshnode.app_files.adoption.repairing.repairs import Repairs, corrected_copies
+from meshnode.app_files.adoption.repairing.repairs import Repairs, last_values
 from meshnode.app_files.adoption.row_identity import id_clashes
 from meshnode.app_files.adoption.row_identity.parents import parent_key
 from meshnode.app_files.adoption.showing import (
@@ -43,7 +43,7 @@ from meshnode.app_files.adoption.state.file_conflicts import Detail, Version
 from meshnode.app_files.adoption.state.session import Session
 from meshnode.app_files.adoption.state.store_rows import StoreRow
 from meshnode.app_files.adoption.state.workspace import Workspace
-from meshnode.app_files.sqlite.tables import Reference, differing
+from meshnode.app_files.sqlite.tables import Reference, Values, differing
 from meshnode.app_files.sqlite.trigger_replay import KnownError
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.limits import MIB
@@ -55,7 +55,7 @@ from meshnode.store.log import changes, key_marks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
-from meshnode.store.tables import base_values, pending_rows, queries, whole_rows
+from meshnode.store.tables import base_values, pending_rows, queries
 from meshnode.store.tables.adopted_files import CaptureGap, FileState
 from meshnode.store.tables.pending_rows import OF_FILE, QueueReader, RowId
 
@@ -312,16 +312,7 @@ def _hidden_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreR
     """Return the first side of a hidden row's conflict: the values that would come back, and the write at issue."""
     table, values = workspace.tables[row.table_no], base.values
     if base.hidden is Hidden.INCOMPLETE:  # a delete has cleared the unedited cells, so take them from the log
-        logged = whole_rows.undeleted(whole_rows.history(workspace.tx, *row))
-        logged |= corrected_copies(workspace, row, logged)
-        names = {*table.cells, *stored.state.columns}  # the edit may be to a column that the file no longer has
-        known = {name: each for name, each in logged.items() if name in names and type(each) is not LargeValue}
-        known.update(store_rows.carry_over(workspace.tx, table, stored, workspace.known_renames(table)))
-        # The base may predate a rename, and have a value that has since been replaced under the new name.
-        replaced = {old for new, old in workspace.former_names(table).items() if new in known and old not in names}
-        # It may also predate a large value whose content has not arrived, and which restoring the row would write.
-        values = {name: each for name, each in values.items() if not _is_other_large_value(logged.get(name), each)}
-        values = {name: each for name, each in {**values, **known, **stored.values}.items() if name not in replaced}
+        values = _as_restored(workspace, row, base, stored)
     if base.hidden is Hidden.UNIQUE and base.rival is not None:  # the write that first gave it the unique value
         rank = unique_choices.claim_rank(workspace, row, stored)
     else:  # its latest write, counting only the unique columns if it clashes with another row
@@ -329,8 +320,15 @@ def _hidden_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreR
     return Version(rank, without_internal(values))
 
 
-def _is_other_large_value(logged: object, value: object) -> bool:
-    return type(logged) is LargeValue and not (isinstance(value, str | bytes) and LargeValue.of(value) == logged)
+def _as_restored(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow) -> Values:
+    """Return an incomplete row as a choice would bring it back, without the large values that have not arrived."""
+    table, values = workspace.tables[row.table_no], last_values(workspace, row, stored, base)
+    replaced = {former for name, former in workspace.former_names(table).items() if name in values}
+    # The edit may be to a column that the file no longer has.
+    names = {*table.cells, *stored.state.columns, *(base.values.keys() - replaced)}
+    absent = {name: each for name, each in values.items() if type(each) is LargeValue}
+    in_base = {name: base.values[name] for name, each in absent.items() if each.stands_for(base.values.get(name))}
+    return {name: each for name, each in values.items() if name in names and name not in absent} | in_base
 
 
 def _cause_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow, missing: list[Reference]) -> Version:
