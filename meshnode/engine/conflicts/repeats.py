@@ -27,6 +27,7 @@ from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.model.conflict import VALUE, Kind, Side, Status, same_value
 from meshnode.model.tokens import before_token, is_internal, without_internal
+from meshnode.store.log import key_marks
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
 from meshnode.store.tables import queries, row_states, whole_rows
@@ -134,7 +135,8 @@ def _has_hidden_edit(tx: Tx, listed: Conflict, repeat: Conflict) -> bool:
     if state is None:
         return False
     if derived.write.rank < derived.delete.rank:  # another edit has outlived the delete, and may offer the same row
-        return listed is active and _offers_same_row(tx, active, _edited_cells(tx, derived))
+        is_whole = listed is active and not _is_key_change(tx, active)  # which leaves only that edit on offer
+        return is_whole and _offers_same_row(tx, active, _edited_cells(tx, derived))
     if listed is active:
         offered, cells = active.detail.first.value, _edited_cells(tx, derived)
         # After a key change, the active conflict offers only the columns that are left of the row.
@@ -145,6 +147,13 @@ def _has_hidden_edit(tx: Tx, listed: Conflict, repeat: Conflict) -> bool:
     return not isinstance(table, str) and all(
         derived.cells.get(name) == rank for name, rank in ranks if name in table.listed_columns
     )
+
+
+def _is_key_change(tx: Tx, conflict: Conflict) -> bool:
+    """Return whether a conflict's delete may be part of a key change."""
+    entry = TableNumbers().numbered(tx, conflict.table_no)
+    found = key_marks.read(tx, SiteNumbers(), (entry.schema, entry.name), conflict.key_bytes, conflict.delete.rank)
+    return found.written not in (None, conflict.key_bytes)
 
 
 def _is_copy(tx: Tx, listed: Conflict, repeat: Conflict, shown_keys: Mapping[bytes, bytes]) -> bool:

@@ -125,6 +125,18 @@ async def moved_while_deleted(mesh):
     return a, b
 
 
+def test_a_replaced_row_stays_listed_against_a_key_change_that_another_edit_has_outlived():
+    async def history(mesh):
+        a, b, c = await apart(mesh, "INSERT INTO labels (name, tag, note) VALUES ('work', 101, 'Urgent')")
+        await mesh.execute(b, "REPLACE INTO labels (name, tag, extra) VALUES ('work', 101, 'Red')")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "UPDATE labels SET name = 'job'")
+        await asyncio.sleep(1)
+        await mesh.execute(c, "UPDATE labels SET note = NULL")
+
+    assert play(history, devices=3).findings == []
+
+
 @pytest.mark.parametrize("outlive_delete", [restored_for_a_child, moved_while_deleted])
 def test_a_delete_can_still_be_chosen_after_the_row_has_got_another_key(outlive_delete):
     async def history(mesh):
