@@ -224,6 +224,7 @@ class FileState(msgspec.Struct, kw_only=True):
     profile_rules: dict[int, dict[str, str]] = {}  # the merge rules that the profile has declared, by table
     awaits_peer: bool = False  # existing rows are not signed until the store has caught up with a peer
     was_ahead: bool = False  # the file has synced rows that this store may lack, so one peer may not be enough
+    is_ahead_of_all: bool = False  # the user has said that the absent members lack those rows too
     former_mesh: bytes = b""  # where it synced before a reinstall; its notes are kept until the device rejoins
     modified_ms: int = 0  # when the existing rows were last written, at the latest
     pristine: bool = False  # the file had never been adopted when its rows were found

@@ -294,7 +294,8 @@ def test_a_child_follows_a_key_change_that_is_found_after_the_store_is_lost():
     assert play(history, schema=Schema(on_delete=("", "ON DELETE SET NULL", ""))).findings == []
 
 
-def test_an_edited_row_whose_insert_was_lost_stays_apart_from_an_older_one_with_its_id():
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_an_edited_row_whose_insert_was_lost_stays_apart_from_an_older_one_with_its_id(is_answered):
     async def history(mesh):
         a, b = await apart(mesh, INSERT.format(1, 101, "first"), INSERT.format(2, 102, "March"))
         await mesh.execute(b, "DELETE FROM lists WHERE id = 2", INSERT.format(2, 103, "April"))
@@ -306,6 +307,8 @@ def test_an_edited_row_whose_insert_was_lost_stays_apart_from_an_older_one_with_
         await mesh.execute(b, "UPDATE lists SET extra = 'Paid' WHERE id = 2")
         await mesh.execute(a, "INSERT INTO items (tag, list) VALUES (201, 2)")
         await actions.rebuild(mesh, b, Chance(0, "device"))
+        if is_answered:
+            await b.node.adopt_file(b.file, existing="copy")
 
     assert play(history).findings == []
 

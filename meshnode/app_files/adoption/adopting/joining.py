@@ -71,7 +71,7 @@ def move(context: Context, tx: Tx, file: AdoptedFile, name: str) -> None:
 
     if state.existing is Existing.COPY:  # of the rows under its former name
         state.existing, state.modified_ms = Existing.ASK, context.env.wall_ms()
-    state.awaits_peer, state.was_ahead = True, False
+    state.awaits_peer, state.was_ahead, state.is_ahead_of_all = True, False, False
     state.partners, state.waiting, state.recount, state.lacked_history, state.unsynced = [], [], [], [], []
     # The tables of `table add` keep their names, which a schema in `renamed` achieves.
     kept = {table: f"{former}.{table}" for table in options.created if table not in options.renamed}

@@ -533,8 +533,9 @@ def _record_answers(state: FileState, request: Request, *, has_unmatched: bool) 
     if state.question is Question.TABLE:  # `--table` then says that two devices' tables with one name are the same
         state.same_tables = [*state.same_tables, *request.tables]
     if request.existing is not None and has_unmatched:
-        # The answer overrides what was inferred: that the file is unused, or that it may be ahead of this store.
-        state.existing, state.existing_if_used, state.was_ahead = request.existing, None, False
+        state.existing, state.existing_if_used = request.existing, None
+        # A copy that was ahead of this store still is, but it no longer waits for every member.
+        state.is_ahead_of_all = state.was_ahead = state.was_ahead and request.existing is Existing.COPY
         state.pristine &= request.existing != Existing.EDITED  # an edited file has been adopted before
 
 

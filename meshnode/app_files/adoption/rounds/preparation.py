@@ -239,7 +239,8 @@ class Preparation:
         # The file may have synced rows that this store lacks, as after a restore. If only an absent member has them,
         # signing them again would duplicate them.
         is_ahead = session.state.awaits_peer and session.state.was_ahead and session.state.existing is Existing.COPY
-        if is_ahead and not session.host.caught_up(everyone=True) and self._unknown_rows.exist(db, tables):
+        may_be_known = is_ahead and not (session.state.is_ahead_of_all or session.host.caught_up(everyone=True))
+        if may_be_known and self._unknown_rows.exist(db, tables):
             return Wait.MEMBERS
         if not (has_writes and session.state.awaits_peer):
             return Wait.NONE

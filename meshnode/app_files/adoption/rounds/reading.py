@@ -172,7 +172,7 @@ class FileReader:
                     garbage.unpin_unread(workspace.tx, table_no)
                 state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
                 state.note_before_match = None
-                state.was_ahead = False
+                state.was_ahead = state.is_ahead_of_all = False
 
         if migration is None:
             session.postponed.append(finish)  # shares the transaction that signs the rows
