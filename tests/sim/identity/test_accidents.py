@@ -313,6 +313,23 @@ def test_an_edited_row_whose_insert_was_lost_stays_apart_from_an_older_one_with_
     assert play(history).findings == []
 
 
+def test_a_listed_row_that_refers_to_itself_or_to_a_later_row_is_chosen_with_its_parent():
+    async def history(mesh):
+        rows = "INSERT INTO items (id, tag, after) VALUES (1, 101, NULL), (2, 102, NULL)"
+        a, b = await apart(mesh, rows)
+        await mesh.execute(b, "DELETE FROM items", "INSERT INTO items (id, tag, after) VALUES (1, 103, 2), (2, 104, 2)")
+        await mesh.execute(a, "DELETE FROM items")
+        await actions.rebuild(mesh, b, Chance(0, "device"))
+        await actions.sync(mesh, a)
+        conflicts = await b.node.conflicts()
+        assert {each.ours.value["tag"] for each in conflicts} == {103, 104}
+        async with b.isolated():
+            for each in conflicts:
+                await mesh.choose(b, each, each.ours)
+
+    assert play(history).findings == []
+
+
 def test_an_edit_stays_with_its_row_if_the_mesh_has_every_write_from_before_the_last_checkout():
     async def history(mesh):
         a, b = await paired(mesh)

@@ -43,6 +43,7 @@ from meshnode.app_files.sqlite.app_file import FileRow, Key, KeyChange, Note
 from meshnode.app_files.sqlite.tables import Values, differing
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.formatting import KEY_CHARACTERS, value_text
+from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import MergeRule
 from meshnode.store.log import gaps, history_gaps, removed_ranges
 from meshnode.store.tables import row_states, whole_rows
@@ -80,6 +81,7 @@ class Matcher:
         self._former_keys = {each.key: each.former for each in changes}
         self._store_is_empty = False  # the store has no row of the table, so there is nothing to look up
         self._unsaved: list[tuple[RowId, BaseRow, Queue, int]] = []
+        self._maybe_deleted: dict[RowId, Rank] = {}  # new rows, each with the mesh's delete of a row that it may be
 
     def read(self, workspace: Workspace, rows: Iterable[FileRow]) -> None:
         """Give each row a base, and queue it for signing. Raises QuestionError.
@@ -113,6 +115,8 @@ class Matcher:
         tx, table = workspace.tx, self._table
         if self._pairing:
             self._pairing.finish(workspace)
+        for row, delete in self._maybe_deleted.items():  # only now, because a row's parent may have come after it
+            self._list_against_delete(workspace, row, delete)
         # Remove the queue entries of the discarded base.
         tx.execute(
             "DELETE FROM meshnode_unsigned WHERE table_no = ?"
@@ -188,7 +192,7 @@ class Matcher:
             if old_keys:
                 self._match_key_change(workspace, old_keys, key, values, found)
             if table.app.key_of(own) != table.app.key_of(values):  # it follows a parent to another id
-                self._list_if_deleted(workspace, table.keys_like(workspace.tx, values), key, values)
+                self._note_if_deleted(workspace, table.keys_like(workspace.tx, values), key)
         queue, at_ms = (Queue.WRITTEN, note.written_ms) if note else (Queue.FOUND, state.modified_ms)
         self._unsaved.append((row, base, queue, at_ms))
 
@@ -205,7 +209,7 @@ class Matcher:
         may_be_other_database = self._state.existing in (Existing.ASK, Existing.UNIDENTIFIED)
         if may_be_other_database and not insert:
             raise self._question(own, "differs from the mesh's row with that id")
-        self._list_if_deleted(workspace, keys, key, values)  # even a noted insert may be a save by REPLACE
+        self._note_if_deleted(workspace, keys, key)  # even a noted insert may be a save by REPLACE
         if insert and insert.seq > self._captured:  # it may have replaced a row that the file had
             had = [each for each in keys if insert.deleted_ms or born_ms(each[table.key_names[-1]]) <= self._synced_ms]
             self._list_returning(workspace, had, insert.written_ms)
@@ -218,22 +222,28 @@ class Matcher:
         tx, table = workspace.tx, self._table
         for old_key in filter(limits.is_valid_key, old_keys):
             old = dict(zip(table.app.key_names, old_key, strict=True))
-            self._list_if_deleted(workspace, table.keys_like(tx, old), key, values)
+            self._note_if_deleted(workspace, table.keys_like(tx, old), key)
         holders = [table.encode_key(each) for each in table.keys_like(tx, values)]
         if self._copied.has_all_notes and not row_states.load(tx, table.no, holders):  # its key was certainly free
             unsigned.action, unsigned.written, unsigned.unproven = Action.INSERT, unsigned.unproven, []
 
-    def _list_if_deleted(self, workspace: Workspace, keys: Sequence[Values], new_key: Values, values: Values) -> None:
-        """Record a conflict for a row without a partner, if it may be one of `keys` that the mesh has deleted."""
-        table, site = self._table, workspace.context.site
+    def _note_if_deleted(self, workspace: Workspace, keys: Sequence[Values], new_key: Values) -> None:
+        """Have `finish` list a row without a partner, if it may be one of `keys` that the mesh has deleted."""
+        table = self._table
         rows = store_rows.load_all(workspace.tx, table, [table.encode_key(key) for key in keys]).values()
         if deletes := [each.state.tombstone for each in rows if each.state.tombstone and not each.whole]:
-            own, parents = workspace.in_mesh(table, values), reference_cells(workspace, table, values)
-            kept = Version.local(site, self._state.modified_ms, {name: own[name] for name in table.app.columns})
-            detail = Detail(VALUE, kept, Version(max(deletes), None), parent_cells=[parents, {}])
-            file_conflicts.add(
-                workspace.tx, RowId(table.no, table.encode_key(new_key)), detail, workspace.now_ms, kept.rank
-            )
+            self._maybe_deleted.setdefault(RowId(table.no, table.encode_key(new_key)), max(deletes))
+
+    def _list_against_delete(self, workspace: Workspace, row: RowId, delete: Rank) -> None:
+        table, base = self._table, base_rows.get(workspace.tx, row)
+        if base is None:  # the row was then matched under another key
+            return
+        values = dict.fromkeys(table.app.columns) | base.file_row
+        own, parents = workspace.in_mesh(table, values), reference_cells(workspace, table, values)
+        cells = {name: own[name] for name in table.app.columns}
+        kept = Version.local(workspace.context.site, self._state.modified_ms, cells)
+        detail = Detail(VALUE, kept, Version(delete, None), parent_cells=[parents, {}])
+        file_conflicts.add(workspace.tx, row, detail, workspace.now_ms, kept.rank)
 
     def _list_returning(self, workspace: Workspace, keys: Sequence[Values], deleted_ms: int) -> None:
         """Record a conflict for each live row that a noted write to their common key may have removed."""
