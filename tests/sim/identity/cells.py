@@ -111,7 +111,8 @@ class Places:
 
     def on_side(self, conflict: ConflictView, side: SideView) -> set[Cell]:
         """Return the cells that one side of a conflict may stand for. `choice_is_shown` tests which it does."""
-        tags = {side.value["tag"]} if _has_tag(side) else self._tags[place_of(conflict.table, conflict.key)]
+        key = side.value if conflict.kind == "cycle" else conflict.key  # there each side has moved another row
+        tags = {side.value["tag"]} if _has_tag(side) else self._tags[place_of(conflict.table, key)]
         return {
             Cell(tag, column, meaning)
             for column, value in _values_on(conflict, side).items()
