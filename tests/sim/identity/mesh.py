@@ -10,7 +10,6 @@ from pathlib import Path
 
 from meshnode.api.views.conflicts import ConflictView, SideView
 from meshnode.api.views.history import TransactionView
-from meshnode.model.conflict import LEFTOVER
 from sim.apps.cluster import Cluster, Failed, Finding, describe
 from sim.apps.device import Device
 from sim.apps.plan import Plan
@@ -202,7 +201,9 @@ class Mesh(Cluster):
         if conflict.column and conflict.ours.value != conflict.theirs.value:
             on_both = self.places.on_side(conflict, conflict.ours) & self.places.on_side(conflict, conflict.theirs)
             self.log.record_possible_writes(device.name, (each for each in on_both if isinstance(each.value, Parent)))
-        if conflict.detail == LEFTOVER:  # so is linking a dangling reference to the row that has its id now
+        if conflict.detail.startswith(
+            "not linked"
+        ):  # so is linking a dangling reference to the row that has its id now
             self.log.record_possible_writes(device.name, chosen)
         async with self._command(device, chosen, contested):
             await device.node.resolve_conflict(conflict.id, prefer=side.site)
