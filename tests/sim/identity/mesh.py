@@ -235,6 +235,9 @@ class Mesh(Cluster):
             report = await device.node.revert(transaction=transaction.id)
             self.log.reject_rows(hidden)  # no file shows what the undo has done to them
             self.log.reject(hidden_copies)
+            for row in (each for each in report.rows if each.action == "delete"):  # perhaps an edit under a former key
+                edit = {Cell(tag, each.column, each.old) for tag in tags for each in row.changes}
+                self.log.reject(each for each in edit if not file.shows(each))
             if report.skipped and report.restored:  # half of a key change is undone, and the old key may be taken
                 self.log.see(file, tags & file.copies.keys())
             self.did(device, "undoes", f"{transaction.name}'s {[(x.action, x.table, x.key) for x in transaction.rows]}")
