@@ -35,6 +35,7 @@ class State(NamedTuple):
     log: Log
     places: Places
     tags: dict[object, int]
+    may_lack_proof: set[str]  # the devices' names
     writes: int
     trace: list[str]
     findings: list[Finding]
@@ -52,6 +53,7 @@ async def begin_under_last_release(mesh: Mesh) -> None:
         await _begin_afresh(mesh)
         return
     mesh.log, mesh.places, mesh.memory.tags = state.log, state.places, state.tags
+    mesh.may_lack_proof = {each for each in mesh.devices if each.name in state.may_lack_proof}
     mesh.happened["writes"] = state.writes
     await asyncio.sleep(state.now_s + UPGRADE_S)
     for device in mesh.devices[:2]:
@@ -92,8 +94,8 @@ def main(name: str) -> None:
         mesh.memory.has_lines = not mesh.has("counted_ids")  # it fuses the lines of two lists with one id
         mesh.memory.reuses_ids = False  # it takes a new row for an edit of a similar one that had its id
         run_to_end(mesh, _work(mesh))
-    writes = mesh.happened["writes"]
-    state = State(mesh.log, mesh.places, mesh.memory.tags, writes, trace, mesh.findings, sandbox.loop.now_s)
+    writes, unproven = mesh.happened["writes"], {each.name for each in mesh.may_lack_proof}
+    state = State(mesh.log, mesh.places, mesh.memory.tags, unproven, writes, trace, mesh.findings, sandbox.loop.now_s)
     (folder / "state").write_bytes(pickle.dumps(state))
 
 
