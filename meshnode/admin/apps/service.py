@@ -71,12 +71,10 @@ class AppService:
         tables = [table_text(each.schema, each.table) for each in planned]
 
         def write(engine: Engine) -> WrittenView:
-            context = engine.context
+            context, files = engine.context, self._runtime.files
 
             def work(tx: Tx) -> WrittenView:
-                receipt = receipt_of(
-                    context, self._runtime.files, tables, write_transaction(context, tx, self._runtime.files, planned)
-                )
+                receipt = receipt_of(context, files, tables, write_transaction(context, tx, files, planned))
                 return WrittenView(receipt=receipt, epoch=changes.current_epoch(tx).hex())
 
             return context.transact(work)

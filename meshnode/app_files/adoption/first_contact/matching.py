@@ -236,7 +236,7 @@ class Matcher:
 
     def _list_against_delete(self, workspace: Workspace, row: RowId, delete: Rank) -> None:
         table, base = self._table, base_rows.get(workspace.tx, row)
-        if base is None:  # the row was then matched under another key
+        if base is None:  # it has turned out to be a row that the mesh has renumbered
             return
         values = dict.fromkeys(table.app.columns) | base.file_row
         own, parents = workspace.in_mesh(table, values), reference_cells(workspace, table, values)
