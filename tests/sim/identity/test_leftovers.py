@@ -27,23 +27,24 @@ def test_a_leftover_does_not_join_the_row_that_another_device_gave_its_id(row_id
 
 
 @pytest.mark.parametrize(("choice", "reference"), [("link", 40), ("keep", -1073741864)])
-@pytest.mark.parametrize("decider", [0, 1])
-def test_a_child_that_came_before_another_device_added_its_parent_is_a_conflict(decider, choice, reference):
+@pytest.mark.parametrize(("table", "column"), [("items", "id"), ("lines", "no")])
+def test_a_child_that_came_before_another_device_added_its_parent_is_a_conflict(table, column, choice, reference):
     async def history(mesh):
         a, b = await apart(mesh, "INSERT INTO labels (name, tag) VALUES ('red', 100)")
-        await mesh.execute(a, "INSERT INTO items (tag, title, list) VALUES (201, 'Milk', 40)")
+        await mesh.execute(a, f"INSERT INTO {table} ({column}, tag, title, list) VALUES (1, 201, 'Milk', 40)")
         await mesh.execute(b, "INSERT INTO lists (id, tag, title) VALUES (40, 101, 'Shopping')")
         await actions.sync(mesh, a)
-        node = mesh.devices[decider].node
-        (card,) = await node.explain_conflicts([each.id for each in await node.conflicts()])
-        assert "On a, the item “Milk” referred to a missing row, whose id b gave to “Shopping”" in card.summary
+        (conflict,) = await b.node.conflicts()
+        (card,) = await b.node.explain_conflicts([conflict.id])
+        assert "“Milk” referred to a missing row, whose id b gave to “Shopping”" in card.summary
         assert "1073741864" not in str(card)
-        mesh.log.record_possible_writes("a", [Cell(201, "list", Parent(101))])
+        mesh.log.record_possible_writes("b", [Cell(201, "list", Parent(101))])
         mesh.log.reject_rows([201])
-        assert all(each.settled for each in await node.settle_conflicts(card.conflicts, choice=choice))
+        assert all(each.settled for each in await b.node.settle_conflicts(card.conflicts, choice=choice))
         await actions.sync(mesh, a)
-        assert [mesh.rows(each)["items"][0]["list"] for each in (a, b)] == [reference, reference]
-        assert [await each.node.conflicts() for each in (a, b)] == [[], []]
+        assert [mesh.rows(each)[table][0]["list"] for each in (a, b)] == [reference, reference]
+        is_unwritten = (table, choice) == ("lines", "keep")
+        assert [len(await each.node.conflicts()) for each in (a, b)] == [int(is_unwritten), 0]
 
     assert play(history, "dangling").findings == []
 

@@ -30,14 +30,16 @@ def is_parked(base: BaseRow) -> bool:
 
 
 def describe(workspace: Workspace, table: BoundTable, base: BaseRow, stored: StoreRow) -> Detail | None:
-    """Return the conflict for a row's first parked reference. Either choice is a write, which ends it everywhere."""
+    """Return the conflict for a row's first parked reference."""
     for reference in table.app.references:
         name = reference.columns[0]
         if references.is_parked(base.mapped.get(name)) and (found := holder(workspace, reference, base)):
             token, state = found
             joined = Version(min(state.columns.values(), default=stored.latest), base.mesh_row[name])
             apart = Version(stored.newest([reference.cell]), base.mapped[name])
-            parents = [(base.mesh_row, token), (base.file_row, references.DANGLING)]
-            cells = [{reference.cell: references.encode(reference, *each)} for each in parents]
-            return Detail(VALUE, joined, apart, name, LEFTOVER, parent_cells=cells)
+            # A key cannot be written, so it keeps the id, and its cell must go on saying that this is dangling.
+            kept = base.file_row if name in table.app.columns else base.mesh_row
+            joining = {reference.cell: references.encode(reference, base.mesh_row, token)}
+            parting = {reference.cell: references.encode(reference, kept, references.DANGLING)}
+            return Detail(VALUE, joined, apart, name, LEFTOVER, parent_cells=[joining, parting])
     return None
