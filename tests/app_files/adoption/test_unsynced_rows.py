@@ -2,6 +2,7 @@
 
 import random
 
+import msgspec
 import pytest
 from msgspec import msgpack
 from support.working_copies import adopted, agreed, migrate, sync, with_profile
@@ -68,7 +69,7 @@ def test_correcting_a_key_that_is_not_utf8_syncs_its_row(tmp_path):
 
 def test_many_rows_make_one_small_entry_that_lasts_until_the_last_has_gone(tmp_path):
     (a,) = adopted(tmp_path, TABLE, many(3000, "i + 0.5", "1"), count=1)
-    assert a.bench.sql("SELECT length(state) < 1000 FROM meshnode_files") == [(1,)]
+    assert len(msgspec.msgpack.encode(a.copy.session.state.unsynced)) < 400
     a.do("DELETE FROM t WHERE id < 3000")
     assert [each.row for each in warnings(a)] == ["{'id': 3000.5}"]
     assert a.bench.notices()["unsyncable"].count == 1
