@@ -297,9 +297,8 @@ class FileReader:
                 return rows + unchanged
             rows += len(page)
         # A migration that has changed every row has converted them, but a single parent is too little evidence.
-        is_converted = self._migrated and (
-            rows >= REWRITTEN_ROWS or not rewrites.has_children(table, self._session.tables)
-        )
+        is_parent = rewrites.has_children(table, self._session.tables)
+        is_converted = self._migrated and (rows >= REWRITTEN_ROWS or not is_parent)
         return 0 if is_converted else rows
 
     def _read_reused_ids(self, table: BoundTable, rows: list[FileRow], workspace: Workspace) -> None:

@@ -111,7 +111,7 @@ def _may_have_conflict(verdict: Verdict) -> bool:
 
 
 def has_conflict(base: BaseRow) -> bool:
-    """Return whether a row is hidden, is shown in another version than the store's, or has missed a migration."""
+    """Return whether a row is hidden, differs from the store's version, or has missed a migration."""
     return bool(base.hidden or base.problem or base.outdated or base.unconverted or leftovers.is_parked(base))
 
 
