@@ -52,6 +52,7 @@ from meshnode.engine.core.context import log_sums
 from meshnode.errors import UsageError
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Event
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import plain_column, without_internal
 from meshnode.store.log import event_log, history_gaps, watermarks
@@ -563,22 +564,26 @@ def missing_cells(workspace: Workspace, table: BoundTable, key: bytes) -> Values
     return cells
 
 
-def last_values(workspace: Workspace, row: RowId, stored: store_rows.StoreRow, base: BaseRow | None) -> Values:
-    """Return the values with which a deleted row would come back. Former names of columns are among them too."""
-    table = workspace.tables[row.table_no]
-    logged = whole_rows.undeleted(whole_rows.history(workspace.tx, *row)) | stored.values
+def last_values(
+    workspace: Workspace, table: BoundTable, stored: store_rows.StoreRow, base: BaseRow | None, events: list[Event]
+) -> Values:
+    """Return the values with which a deleted row would come back, also under former names. `events` is its history."""
+    logged = whole_rows.undeleted(events) | stored.values
     renamed = _unused_former_names(workspace, table)
     carried = store_rows.carry_over(workspace.tx, table, stored, renamed)
-    values = {**(base.values if base else {}), **logged, **carried, **_corrected_copies(workspace, row, logged)}
+    values = {
+        **(base.values if base else {}),
+        **logged,
+        **carried,
+        **_corrected_copies(workspace, table, logged, events),
+    }
     # The row may have been deleted before a column was renamed.
     return {name: values[former] for name, former in renamed.items() if former in values} | values
 
 
-def _corrected_copies(workspace: Workspace, row: RowId, logged: Values) -> Values:
+def _corrected_copies(workspace: Workspace, table: BoundTable, logged: Values, events: list[Event]) -> Values:
     """Return the values that `logged` has under former names, for the columns whose last value is an outdated copy."""
-    table = workspace.tables[row.table_no]
     renamed = {name: former for name, former in _unused_former_names(workspace, table).items() if former in logged}
-    events = whole_rows.history(workspace.tx, *row) if renamed else []
     last = {name: (each.rank, value) for each in events for name, value in (each.columns or {}).items()}
     corrected = {}
     for name in renamed.keys() & last.keys():
@@ -615,7 +620,7 @@ def restore_row(
             f"children of different parents have had this key in table {table.app.name!r}: enter the values that you "
             "need in your application, and dismiss the conflict"
         )
-    values = last_values(workspace, RowId(table.no, key), stored, base) | (edit or {})
+    values = last_values(workspace, table, stored, base, events) | (edit or {})
     # An incomplete row's base has more than the log only if the file showed the whole row until the edit arrived.
     has_whole_base = base is not None and (base.hidden is not Hidden.INCOMPLETE or base.values.keys() - logged.keys())
     lacks_columns = not has_whole_base and bool(table.app.columns.keys() - values.keys())

@@ -55,7 +55,7 @@ from meshnode.store.log import changes, key_marks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
-from meshnode.store.tables import base_values, pending_rows, queries
+from meshnode.store.tables import base_values, pending_rows, queries, whole_rows
 from meshnode.store.tables.adopted_files import CaptureGap, FileState
 from meshnode.store.tables.pending_rows import OF_FILE, QueueReader, RowId
 
@@ -322,7 +322,8 @@ def _hidden_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreR
 
 def _as_restored(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow) -> Values:
     """Return an incomplete row as a choice would bring it back, without the large values that have not arrived."""
-    table, values = workspace.tables[row.table_no], last_values(workspace, row, stored, base)
+    table = workspace.tables[row.table_no]
+    values = last_values(workspace, table, stored, base, whole_rows.history(workspace.tx, *row))
     replaced = {former for name, former in workspace.former_names(table).items() if name in values}
     # The edit may be to a column that the file no longer has.
     names = {*table.cells, *stored.state.columns, *(base.values.keys() - replaced)}
