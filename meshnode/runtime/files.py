@@ -45,8 +45,8 @@ class Files(Protocol):
     def refuses_edit(self, table_no: int, row: Mapping[str, object], cells: Mapping[str, object]) -> bool:
         """Return whether these cells would make a valid row break a constraint of its file."""
 
-    def rest_of_versions(self, context: Context, tx: Tx, changes: Sequence[LocalChange]) -> list[LocalChange]:
-        """Return the writes that make these changes whole versions of the parts that they touch."""
+    def sibling_writes(self, context: Context, tx: Tx, changes: Sequence[LocalChange]) -> list[LocalChange]:
+        """Return the writes to siblings and parents that must be signed with these changes, under `part_of`."""
 
     def dropped_columns(self, table_no: int, names: set[str]) -> set[str]:
         """Return those of a table's columns that its file lacks since a migration. The store keeps them."""
@@ -74,7 +74,7 @@ class NoFiles:
     def refuses_edit(self, table_no: int, row: Mapping[str, object], cells: Mapping[str, object]) -> bool:
         return False
 
-    def rest_of_versions(self, context: Context, tx: Tx, changes: Sequence[LocalChange]) -> list[LocalChange]:
+    def sibling_writes(self, context: Context, tx: Tx, changes: Sequence[LocalChange]) -> list[LocalChange]:
         return []
 
     async def note_blob_writes(self) -> None:

@@ -384,11 +384,11 @@ class AdoptionService:
             return bool(checks.problem({**shown, **cells})) and not checks.problem(shown)
         return False
 
-    def rest_of_versions(self, context: Context, tx: Tx, changes: Sequence[LocalChange]) -> list[LocalChange]:
-        """Return the writes that make these changes whole versions of the parts that they touch."""
+    def sibling_writes(self, context: Context, tx: Tx, changes: Sequence[LocalChange]) -> list[LocalChange]:
+        """Return the writes to siblings and parents that must be signed with these changes, under `part_of`."""
         sessions = (each.copy.session for each in list(self._followers.values()))
         with_parts = (each.workspace(context, tx) for each in sessions if any(x.app.part_of for x in each.tables))
-        return [change for each in with_parts for change in node_parts.rest_of_versions(each, changes)]
+        return [change for each in with_parts for change in node_parts.sibling_writes(each, changes)]
 
     def dropped_columns(self, table_no: int, names: set[str]) -> set[str]:
         """Return those of a table's columns that its file lacks since a migration. The store keeps them."""

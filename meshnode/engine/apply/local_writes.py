@@ -45,7 +45,7 @@ from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.token_keys import birth_token, complete_key, shows_deleted_row
 
 type Store = Callable[[str | bytes], LargeValue]
-type Further = Callable[[Context, Tx, Sequence[LocalChange]], Sequence[LocalChange]]
+type ExtraChanges = Callable[[Context, Tx, Sequence[LocalChange]], Sequence[LocalChange]]
 
 _DROP_MESSAGES = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # messages by drop reason
 
@@ -58,14 +58,13 @@ def write_changes(
     changeset: bool = False,
     ends_undo: bool = True,
     checks_triggers: bool = True,
-    further: Further | None = None,
+    extra_changes: ExtraChanges | None = None,
 ) -> list[Event]:
     """Sign and apply one event per change, in order. Raises if any change is invalid, so that none is committed.
 
     With `changeset`, adopted files show the events together or not at all. With `ends_undo`, an application can no
     longer undo its earlier commits to a file that has one of these tables. With `checks_triggers`, no change may need
-    an application's trigger to write synced rows. `further` returns more changes, to be signed in one changeset with
-    these.
+    an application's trigger to write synced rows. `extra_changes` returns more changes to sign in the same changeset.
     """
     key = context.key
     if key is None:
@@ -87,7 +86,7 @@ def write_changes(
     if checks_triggers:
         skipped_triggers.check(context, tx, changes)
     now_ms, store = context.env.wall_ms(), partial(_store_within_quota, tx)
-    added = further(context, tx, changes) if further else ()
+    added = extra_changes(context, tx, changes) if extra_changes else ()
     timed = list(_with_ancestry(context, tx, zip(repeat(now_ms), chain(changes, added)), API_VIEW))
     # Ancestry can add events, such as the annotation before a delete. They must be shown together with their change.
     if changeset or len(timed) > len(changes):

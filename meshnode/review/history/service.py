@@ -172,7 +172,7 @@ def _write_batch(
     if changes:
         # `RevertScope` has checked that the triggers' writes are reverted too, but one may have been skipped since.
         has_skipped = any(each.action == "skip" for each in rows)
-        write = partial(write_changes, changeset=True, further=files.rest_of_versions)
+        write = partial(write_changes, changeset=True, extra_changes=files.sibling_writes)
         write(context, tx, changes, ends_undo=ends_undo, checks_triggers=has_skipped)
     return rows
 

@@ -97,4 +97,4 @@ class ImportService:
     def _write(self, context: Context, tx: Tx, table: str, rows: Sequence[RowChange]) -> None:
         schema, name = parse_table(table)
         changes = changes_to_import(context, tx, [LocalChange(schema, name, row.key, row.columns) for row in rows])
-        write_changes(context, tx, changes, further=self._runtime.files.rest_of_versions)
+        write_changes(context, tx, changes, extra_changes=self._runtime.files.sibling_writes)

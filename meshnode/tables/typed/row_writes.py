@@ -161,7 +161,7 @@ def write_rows(context: Context, tx: Tx, files: Files, writes: Sequence[Requeste
     # Two edits of a cell with a merge rule are combined into the later one, which can leave the earlier one empty.
     # A change without a `view` is not such an edit, and stays even without columns.
     changes = [each for each in changes if each.columns != {} or each.view is None]
-    events = write_changes(context, tx, changes, changeset=True, further=files.rest_of_versions) if changes else []
+    events = write_changes(context, tx, changes, changeset=True, extra_changes=files.sibling_writes) if changes else []
     # Record conflicts with the values that were overwritten unseen. That needs the new events, so it comes last.
     plan.unseen.record()
     return events

@@ -227,7 +227,7 @@ class TableService:
 
         def write(context: Context, tx: Tx) -> Receipt:
             files = self._runtime.files
-            events = write_changes(context, tx, list(prepare(context, tx, changes)), further=files.rest_of_versions)
+            events = write_changes(context, tx, list(prepare(context, tx, changes)), extra_changes=files.sibling_writes)
             return receipt_of(context, files, [table], events)
 
         return await self._runtime.transact(write, rows_of={(each.schema, each.table) for each in changes})

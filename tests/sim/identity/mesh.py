@@ -201,9 +201,8 @@ class Mesh(Cluster):
         if conflict.column and conflict.ours.value != conflict.theirs.value:
             on_both = self.places.on_side(conflict, conflict.ours) & self.places.on_side(conflict, conflict.theirs)
             self.log.record_possible_writes(device.name, (each for each in on_both if isinstance(each.value, Parent)))
-        if conflict.detail.startswith(
-            "not linked"
-        ):  # so is linking a dangling reference to the row that has its id now
+        # So is linking a dangling reference to the row that has its id now.
+        if conflict.detail.startswith("not linked"):
             self.log.record_possible_writes(device.name, chosen)
         async with self._command(device, chosen, contested):
             await device.node.resolve_conflict(conflict.id, prefer=side.site)

@@ -1,4 +1,4 @@
-"""Make a write through the node, such as an undo, a whole version of the parts that it changes (`parts.py`).
+"""Sign all of a parent's parts again when an undo or an API write changes one, as `parts.py` does for a captured write.
 
 Such a write goes to the store, so the siblings and their values come from there, and not from the file.
 """
@@ -17,7 +17,7 @@ from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.store.tables.pending_rows import RowId
 
 
-def rest_of_versions(workspace: Workspace, changes: Sequence[LocalChange]) -> list[LocalChange]:
+def sibling_writes(workspace: Workspace, changes: Sequence[LocalChange]) -> list[LocalChange]:
     """Return the writes to siblings and parents that must be signed together with these changes."""
     versions = _Versions(workspace, changes)
     for table in reversed(workspace.tables.values()):  # children first, since a parent may be a part too

@@ -192,7 +192,7 @@ class Matcher:
             if old_keys:
                 self._match_key_change(workspace, old_keys, key, values, found)
             if table.app.key_of(own) != table.app.key_of(values):  # it follows a parent to another id
-                self._note_if_deleted(workspace, table.keys_like(workspace.tx, values), key)
+                self._remember_if_deleted(workspace, table.keys_like(workspace.tx, values), key)
         queue, at_ms = (Queue.WRITTEN, note.written_ms) if note else (Queue.FOUND, state.modified_ms)
         self._unsaved.append((row, base, queue, at_ms))
 
@@ -209,7 +209,7 @@ class Matcher:
         may_be_other_database = self._state.existing in (Existing.ASK, Existing.UNIDENTIFIED)
         if may_be_other_database and not insert:
             raise self._question(own, "differs from the mesh's row with that id")
-        self._note_if_deleted(workspace, keys, key)  # even a noted insert may be a save by REPLACE
+        self._remember_if_deleted(workspace, keys, key)  # even a noted insert may be a save by REPLACE
         if insert and insert.seq > self._captured:  # it may have replaced a row that the file had
             had = [each for each in keys if insert.deleted_ms or born_ms(each[table.key_names[-1]]) <= self._synced_ms]
             self._list_returning(workspace, had, insert.written_ms)
@@ -222,12 +222,12 @@ class Matcher:
         tx, table = workspace.tx, self._table
         for old_key in filter(limits.is_valid_key, old_keys):
             old = dict(zip(table.app.key_names, old_key, strict=True))
-            self._note_if_deleted(workspace, table.keys_like(tx, old), key)
+            self._remember_if_deleted(workspace, table.keys_like(tx, old), key)
         holders = [table.encode_key(each) for each in table.keys_like(tx, values)]
         if self._copied.has_all_notes and not row_states.load(tx, table.no, holders):  # its key was certainly free
             unsigned.action, unsigned.written, unsigned.unproven = Action.INSERT, unsigned.unproven, []
 
-    def _note_if_deleted(self, workspace: Workspace, keys: Sequence[Values], new_key: Values) -> None:
+    def _remember_if_deleted(self, workspace: Workspace, keys: Sequence[Values], new_key: Values) -> None:
         """Have `finish` list a row without a partner, if it may be one of `keys` that the mesh has deleted."""
         table = self._table
         rows = store_rows.load_all(workspace.tx, table, [table.encode_key(key) for key in keys]).values()

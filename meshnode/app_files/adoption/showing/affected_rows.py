@@ -84,7 +84,7 @@ class AffectedRows:
         changed, decided = [], []
         for row, (old, _) in region.rows.items():
             verdict = region.verdicts.get(row)
-            if verdict and _may_have_conflict(verdict):
+            if verdict and (verdict.unmet or has_conflict(verdict.base)):
                 verdict = verdict._replace(base=verdict.base.loaded())
             new = verdict and verdict.base  # a deleted row has no verdict
             # `!=` alone would take 1 and 1.0 for the same value.
@@ -104,10 +104,6 @@ class AffectedRows:
                     self.verdicts[row] = verdict
         base_rows.replace_all(self._workspace.tx, changed, releases_values=False)
         return decided
-
-
-def _may_have_conflict(verdict: Verdict) -> bool:
-    return bool(verdict.unmet) or has_conflict(verdict.base)
 
 
 def has_conflict(base: BaseRow) -> bool:
